@@ -1,0 +1,292 @@
+"""The etcd port has the protections of the other ports, enforces its limits, and survives stops and restores."""
+
+import json
+import re
+from pathlib import Path
+
+import grpc
+
+from harness import PASSWORD, PATIENT, Cluster, equal, kill, run, run_checks, until, workspace
+from wire import PATIENCE, Fields, Grpc, Http, WatchStream, prefix, put, rejected
+
+DENIED = "PERMISSION_DENIED", "etcdserver: permission denied"
+NO_USER = "INVALID_ARGUMENT", "etcdserver: user name is empty"
+BAD_TOKEN = "UNAUTHENTICATED", "etcdserver: invalid auth token"
+TOO_MANY_OPS = "INVALID_ARGUMENT", "etcdserver: too many operations in txn request"
+
+
+def audit_log(cluster: Cluster) -> str:
+    return "".join(Path(host, "audit.log").read_text() for host in cluster.hosts)
+
+
+def await_audit(cluster: Cluster, **fields: str) -> None:
+    def is_logged() -> bool:
+        return any(fields.items() <= json.loads(line).items() for line in audit_log(cluster).splitlines())
+
+    until(f"an audit line with {fields}", is_logged)
+
+
+def assert_watch_ends(watch: WatchStream, code: str, text: str) -> None:
+    """Either the watch or its stream must end with this error, before any event."""
+    try:
+        response = next(response for response in watch.responses if response.canceled or response.events)
+        assert not response.events and text in response.cancel_reason, response
+    except grpc.RpcError as error:
+        equal((error.code().name, error.details()), (code, text))
+    watch.close()
+
+
+def certificates(cluster: Cluster) -> None:
+    run("kv-node tls init localhost --dir certs/foreign")
+    run("kv-node tls issue --user root --dir certs/foreign")
+    run("kv-node tls issue --user stranger")
+    for client in (Grpc(cluster.addresses[0]), cluster.client(certificate="foreign/root.user")):
+        with rejected("UNAVAILABLE"):
+            client.call("Put", key=b"tls/a")
+    anonymous = cluster.client(certificate="")
+    calls: dict[str, Fields] = {"Put": {"key": b"tls/a"}, "Range": {"key": b"tls/a"}, "LeaseGrant": {"TTL": 60}}
+    for method, fields in calls.items():
+        with rejected(*NO_USER):
+            anonymous.call(method, **fields)
+    for certificate in ("stranger.user", cluster.hosts[0]):
+        code = cluster.client(certificate=certificate).begin("Put", key=b"tls/a").code()
+        assert code.name in (DENIED[0], NO_USER[0], BAD_TOKEN[0]), (certificate, code)
+    equal(cluster.client().values(b"tls/"), {})
+    gateway = Http(cluster.urls[0])
+    equal(gateway.send("POST", "/v3/kv/range", {"key": "YQ=="}).json()["error"], NO_USER[1])
+    assert gateway.send("POST", "/v3/cluster/member/list", {}).ok  # Patroni 4.1.0 asks before it logs in.
+    equal(gateway.send("GET", "/version").json()["etcdserver"], "3.5.30")
+    equal(gateway.send("GET", "/health").json()["health"], "true")
+
+
+def passwords_and_tokens(cluster: Cluster) -> None:
+    cluster.add_user("ann", "ann/", password=True)
+    anonymous = cluster.client(certificate="")
+    for name in ("ann", "nobody"):
+        with rejected("INVALID_ARGUMENT", "etcdserver: authentication failed, invalid user ID or password"):
+            anonymous.call("Authenticate", name=name, password="wrong-password")
+    await_audit(cluster, event="login_failed", port="etcd")
+    secrets = [PASSWORD, cluster.kv("user add-token ann laptop")]
+    tokens = [anonymous.call("Authenticate", name="ann", password=secret).token for secret in secrets]
+    for token in tokens:
+        for node, url in enumerate(cluster.urls):
+            cluster.client(node, token=token).call("Put", key=b"ann/a")
+            assert Http(url, authorization=token).send("POST", "/v3/kv/range", {"key": "YW5uL2E="}).json()["kvs"]
+
+    # A token counts for its own request, not for later ones on the connection.
+    client = cluster.client(1, token=tokens[1])
+    watch = client.watch(key=b"ann/a")
+    for client.metadata, error in (([], NO_USER), ([("token", "garbage")], BAD_TOKEN)):
+        with rejected(*error):
+            client.call("Range", key=b"ann/a")
+
+    cluster.kv("user remove-token ann laptop")
+    cluster.kv("user password ann", "another-password")
+    cluster.client().call("Put", key=b"ann/a")
+    assert_watch_ends(watch, *BAD_TOKEN)
+    for token in tokens:
+        client.metadata = [("token", token)]
+        with rejected(*BAD_TOKEN):
+            client.call("Range", key=b"ann/a")
+    logs = audit_log(cluster) + "".join(Path(f"{host}.log").read_text() for host in cluster.hosts)
+    assert not any(secret in logs for secret in [*secrets, *tokens, "wrong-password"])
+
+
+def permissions(cluster: Cluster) -> None:
+    cluster.add_user("bob", "p/bob/")
+    cluster.kv("role grant bob read etcd --prefix {e}p/public/")
+    root, bob = cluster.client(), cluster.client(1, "bob.user")
+    lease = root.call("LeaseGrant", TTL=600).ID
+    root.call("Put", key=b"p/secret", value=b"hidden", lease=lease)
+    root.call("Put", key=b"p/public/a", value=b"1")
+    bob.call("Txn", compare=[{"key": b"p/public/a", "result": "GREATER"}], success=[put(b"p/bob/a", b"1")])
+    equal(bob.values(b"p/bob/") | bob.values(b"p/public/"), {b"p/bob/a": b"1", b"p/public/a": b"1"})
+    before = root.call("Range", **prefix(b"p/")).kvs
+    secret, write = {"key": b"p/secret"}, put(b"p/bob/a", b"2")
+    forbidden: list[tuple[str, Fields]] = [
+        ("Range", secret),
+        ("Range", prefix(b"p/") | {"count_only": True}),
+        ("Range", {"key": b"p/bob/", "range_end": b"\0"}),
+        ("Put", {"key": b"p/public/a"}),
+        ("DeleteRange", {"key": b"p/public/a"}),
+        ("DeleteRange", prefix(b"p/")),
+        ("Txn", {"success": [write, {"request_range": secret}]}),
+        ("Txn", {"success": [write, {"request_range": prefix(b"p/")}]}),
+        ("Txn", {"success": [write, {"request_txn": {"success": [{"request_range": secret}]}}]}),
+        ("Txn", {"success": [write, put(b"p/public/a")]}),
+        ("Txn", {"compare": [secret], "success": [write], "failure": [write]}),
+        ("Lock", {"name": b"p/lock", "lease": bob.call("LeaseGrant", TTL=600).ID}),
+        ("Leader", {"name": b"p"}),
+    ]
+    for method, fields in forbidden:
+        call = bob.begin(method, **fields)
+        equal((method, fields, call.code().name, call.details()), (method, fields, *DENIED))
+    assert bob.begin("LeaseRevoke", ID=lease).exception(), "bob revoked the lease of root"
+    listing = bob.begin("LeaseTimeToLive", ID=lease, keys=True)
+    assert listing.exception() or not listing.result().keys
+    equal(root.call("Range", **prefix(b"p/")).kvs, before)
+    await_audit(cluster, event="refused", user="bob", port="etcd")
+
+    # A node's cache of counts must not serve another user.
+    page = prefix(b"p/") | {"limit": 1}
+    revision = cluster.client(1).call("Range", **page).header.revision
+    with rejected(*DENIED):
+        bob.call("Range", **page, revision=revision, count_only=True)
+
+
+def watch_permissions(cluster: Cluster) -> None:
+    cluster.add_user("cay", "w/cay/")
+    root, cay = cluster.client(1), cluster.client(1, "cay.user")
+    everything = root.watch(**prefix(b"w/"))  # The node now holds events that cay must not see.
+    revision = root.call("Put", key=b"w/secret").header.revision
+    for client, span, error in [
+        (cay, {"key": b"w/secret"}, DENIED),
+        (cay, prefix(b"w/"), DENIED),
+        (cluster.client(1, ""), prefix(b"w/"), NO_USER),
+    ]:
+        watch = WatchStream(client)
+        watch.send(create_request=span | {"start_revision": revision})
+        assert_watch_ends(watch, *error)
+    watch = cay.watch(**prefix(b"w/cay/"), start_revision=revision)
+    root.call("Put", key=b"w/cay/before")
+    equal([event.kv.key for event in watch.events(1)], [b"w/cay/before"])
+    cluster.kv("role revoke cay etcd --prefix {e}w/cay/")
+    root.call("Put", key=b"w/cay/after")
+    assert_watch_ends(watch, *DENIED)
+    equal(len(everything.events(3)), 3)
+
+
+def rate_limits(cluster: Cluster) -> None:
+    cluster.add_user("dan", "dan/")
+    cluster.kv("user limit dan --requests 2")
+    dan = cluster.client(0, "dan.user")
+    calls = {key: dan.begin("Put", key=key) for key in (b"dan/%d" % number for number in range(60))}
+    errors = {(call.code().name, call.details()) for call in calls.values() if call.exception()}
+    equal(errors, {("RESOURCE_EXHAUSTED", "etcdserver: too many requests")})
+    equal(set(cluster.client().values(b"dan/")), {key for key, call in calls.items() if not call.exception()})
+    await_audit(cluster, event="refused", user="dan", port="etcd")
+    cluster.kv("user limit dan")
+    dan.call("Put", key=b"dan/free")
+
+
+def metrics(cluster: Cluster) -> None:
+    admin, client = Http(f"https://{cluster.hosts[2]}:7100", "root.user"), cluster.client(2)
+
+    def totals() -> list[float]:
+        text = admin.send("GET", "/metrics").text
+        names = ("requests_total", "request_duration_seconds_count", "errors_total")
+        return [sum(map(float, re.findall(rf'(?m)^kv_port_{name}{{.*port="etcd".*}} (\S+)', text))) for name in names]
+
+    before = totals()
+    client.call("Put", key=b"counted")
+    with rejected("INVALID_ARGUMENT"):
+        client.call("Put", key=b"")
+    until("the counters", lambda: [now - then for now, then in zip(totals(), before)] == [2, 2, 1])
+
+
+def limits(cluster: Cluster) -> None:
+    client, value = cluster.client(), bytes(1536 * 1024 - 1024)
+    client.call("Put", key=b"large", value=value)
+    equal(client.call("DeleteRange", key=b"large", prev_kv=True).prev_kvs[0].value, value)
+    with rejected("INVALID_ARGUMENT", "etcdserver: request is too large"):
+        client.call("Put", key=b"limit/large", value=value + bytes(2048))
+    with rejected("RESOURCE_EXHAUSTED"):
+        client.call("Put", key=b"limit/large", value=value * 2)
+
+    def nested(depth: int) -> Fields:
+        return {"success": [{"request_txn": nested(depth - 1)} if depth else put(b"limit/deep")]}
+
+    ops = [put(b"limit/%d" % number) for number in range(129)]
+    for fields in ({"success": ops}, {"failure": ops}, {"compare": [{"key": b"a"}] * 129}, nested(9), nested(30)):
+        with rejected(*TOO_MANY_OPS):
+            client.call("Txn", **fields)
+    equal(client.values(b"limit/"), {})
+    client.call("Txn", success=ops[:128])
+    client.call("Txn", **nested(7))
+    equal(len(client.values(b"limit/")), 129)
+
+    malformed = client.channel.unary_unary("/etcdserverpb.KV/Put").future(b"\x0a\x7f", PATIENCE)
+    assert malformed.code().name in ("INTERNAL", "INVALID_ARGUMENT"), malformed
+    for body in ("{", '{"key": "not base64!"}', '{"key": "YQ==", "lease": "x"}', '{"key":' + "[" * 10_000):
+        equal(Http(cluster.urls[0], "root.user").send("POST", "/v3/kv/put", data=body).status_code, 400)
+
+
+def unimplemented(cluster: Cluster) -> None:
+    client = cluster.client()
+    for method in "Snapshot MemberAdd MemberRemove UserAdd RoleAdd AuthDisable".split():
+        with rejected("UNIMPLEMENTED", "kv "):
+            client.call(method)
+    with rejected("UNIMPLEMENTED", "automatically"):
+        client.call("Defragment")
+    for path in ("/etcdserverpb.KV/RangeStream", "/etcdserverpb.Maintenance/HashKV", "/no.Such/Method"):
+        with rejected("UNIMPLEMENTED"):
+            client.channel.unary_unary(path)(b"", PATIENCE)
+
+
+def slow_watcher(cluster: Cluster) -> None:
+    client = cluster.client()
+    slow, fast = (cluster.client().watch(**prefix(b"slow/"), prev_kv=True) for _ in range(2))
+    events = []
+    for number in range(160):  # 40 MiB with the previous values, which no buffer on the way holds.
+        value = bytes([number]) * 128 * 1024
+        revision = client.call("Put", key=b"slow/%d" % (number % 8), value=value).header.revision
+        events += fast.events(1)
+        equal((events[-1].kv.mod_revision, events[-1].kv.value), (revision, value))
+    late = slow.events(len(events))
+    equal([event.kv.mod_revision for event in late], [event.kv.mod_revision for event in events])
+    assert late == events
+    client.call("DeleteRange", **prefix(b"slow/"))
+
+
+def backup_and_restore(cluster: Cluster) -> None:
+    client = cluster.client()
+    for key in (b"saved/once", b"saved/twice", b"saved/twice", b"saved/\0\xff"):
+        client.call("Put", key=key, value=key)
+    old = client.call("Range", **prefix(b"saved/"))
+    cluster.kv("backup backups")
+    restored = Cluster(1, tls=True, options="--leader-wait 20", untouched=True)
+    restored.kv("restore backups")
+    restored.await_service()
+    client = restored.client()
+    new = client.call("Range", **prefix(b"saved/"))
+    assert new.header.revision >= old.header.revision
+    for before, after in zip(old.kvs, new.kvs, strict=True):
+        equal((after.key, after.value, after.version), (before.key, before.value, before.version))
+        assert before.mod_revision <= after.mod_revision <= new.header.revision, (before, after)
+        assert before.create_revision <= after.create_revision <= after.mod_revision, (before, after)
+
+    # A client that resumes from the old cluster must learn that the history is gone.
+    with rejected("OUT_OF_RANGE", "etcdserver: mvcc: required revision has been compacted"):
+        client.call("Range", **prefix(b"saved/"), revision=old.header.revision)
+    assert next(client.watch(**prefix(b"saved/"), start_revision=old.header.revision).responses).compact_revision
+    kv, watch = new.kvs[0], client.watch(**prefix(b"saved/"), start_revision=new.header.revision + 1, prev_kv=True)
+    unchanged = {"key": kv.key, "target": "MOD", "mod_revision": kv.mod_revision}
+    assert client.call("Txn", compare=[unchanged], success=[put(kv.key)]).succeeded
+    equal(watch.events(1)[0].prev_kv, kv)
+    kill(restored.nodes[0])
+
+
+def shutdown_and_quorum_loss(cluster: Cluster) -> None:
+    stopping, isolated = (cluster.client(node).watch(key=b"stop") for node in (0, 2))
+    revision = cluster.client(2).call("Put", key=b"stop").header.revision
+    equal(stopping.events(1), isolated.events(1))
+    cluster.nodes[0].terminate()
+    with rejected("UNAVAILABLE", "etcdserver"):  # A dropped connection would have the client library's text.
+        stopping.events(1)
+    equal(cluster.nodes[0].wait(PATIENCE), 0)
+
+    kill(cluster.nodes[1])
+    with rejected("UNAVAILABLE", "etcdserver: no leader"):
+        isolated.events(1)
+    until("a failing health check", lambda: Http(cluster.urls[2]).send("GET", "/health").status_code == 503)
+    cluster.restart(0, 1)
+    resumed = until("a watch", lambda: cluster.client(2).watch(key=b"stop", start_revision=revision).events(1))
+    equal(resumed[0].kv.mod_revision, revision)
+
+
+if __name__ == "__main__":
+    with workspace():
+        run_checks(
+            Cluster(3, tls=True, options=PATIENT), certificates, passwords_and_tokens, permissions, watch_permissions,
+            rate_limits, metrics, limits, unimplemented, slow_watcher, backup_and_restore, shutdown_and_quorum_loss,
+        )
