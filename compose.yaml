@@ -16,24 +16,25 @@ x-node: &node
     KV_NODE_INSECURE: "true"
     KV_NODE_MEMORY: 512MiB
     KV_NODE_REDIS: 0.0.0.0:6379
+    KV_NODE_ETCD: 0.0.0.0:2379
 
 services:
   kv1:
     <<: *node
     # Only one service builds the shared image: parallel builds of one tag can fail with "already exists".
     build: .
-    command: [start, --name, kv1]
-    ports: ["127.0.0.1:7101:7101", "127.0.0.1:7100:7100", "127.0.0.1:6379:6379"]
+    command: [start, --name, kv1, --etcd-advertise, "127.0.0.1:2379"]
+    ports: ["127.0.0.1:7101:7101", "127.0.0.1:7100:7100", "127.0.0.1:6379:6379", "127.0.0.1:2379:2379"]
     volumes: ["kv1:/data"]
   kv2:
     <<: *node
-    command: [start, --name, kv2]
-    ports: ["127.0.0.1:7102:7101"]
+    command: [start, --name, kv2, --etcd-advertise, "127.0.0.1:2380"]
+    ports: ["127.0.0.1:7102:7101", "127.0.0.1:2380:2379"]
     volumes: ["kv2:/data"]
   kv3:
     <<: *node
-    command: [start, --name, kv3]
-    ports: ["127.0.0.1:7103:7101"]
+    command: [start, --name, kv3, --etcd-advertise, "127.0.0.1:2381"]
+    ports: ["127.0.0.1:7103:7101", "127.0.0.1:2381:2379"]
     volumes: ["kv3:/data"]
 
   # Writes the alerts and boards that fit this image.

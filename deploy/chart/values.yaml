@@ -32,6 +32,11 @@ tls:
   # A Secret with tls.crt and tls.key to present to clients, such as a server-only certificate from a public CA.
   publicSecret: ""
 
+etcd:
+  # Serve the etcd v3 API on this port. Each pod advertises itself as POD.RELEASE-peers.NAMESPACE.svc.
+  enabled: false
+  port: 2379
+
 root:
   # A Secret whose `password` key holds the password of the user root. If empty, a random password is generated.
   secret: ""

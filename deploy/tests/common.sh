@@ -21,6 +21,8 @@ prints() {
     [[ $printed == $1 ]] || { echo "${*:2} printed: $printed" >&2 && return 1; }
 }
 
+etcdctl() { target/servers/etcd/bin/etcdctl --dial-timeout 60s --command-timeout 60s "$@"; }
+
 need_podman() {
     from_apt podman podman buildah crun netavark aardvark-dns iptables
     deploy/build "$work/programs"

@@ -17,6 +17,11 @@
 {{ .Release.Name }},{{ $full }},{{ $full }}.svc,{{ $full }}.svc.cluster.local
 {{- end }}
 
+{{- define "kv.podDomain" }}{{ .Release.Name }}-peers.{{ .Release.Namespace }}.svc{{ end }}
+
+{{/* Empty if disabled. After `helm upgrade --reuse-values` from an older chart, `etcd` has no defaults. */}}
+{{- define "kv.etcdPort" }}{{ if (.Values.etcd).enabled }}{{ .Values.etcd.port | default 2379 }}{{ end }}{{ end }}
+
 {{- define "kv.pod" -}}
 automountServiceAccountToken: false
 enableServiceLinks: false

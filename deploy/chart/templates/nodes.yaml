@@ -60,6 +60,11 @@ spec:
             - {name: KV_NODE_REDIS, value: "0.0.0.0:6379"}
             - {name: KV_NODE_HTTP, value: "0.0.0.0:7180"}
             - {name: KV_NODE_HTTP_HOST, value: "{{ include "kv.hosts" . }}"}
+            {{- with include "kv.etcdPort" . }}
+            - {name: KV_NODE_ETCD, value: "0.0.0.0:{{ . }}"}
+            # etcd clients verify the host name, and no certificate can list the pod's IP address.
+            - {name: KV_NODE_ETCD_ADVERTISE, value: "$(KV_NODE_NAME).{{ include "kv.podDomain" $ }}:{{ . }}"}
+            {{- end }}
             {{- if .Values.tls.enabled }}
             - {name: KV_NODE_TLS, value: /tls}
             - {name: KV_TLS, value: /tls}
@@ -79,6 +84,9 @@ spec:
             - {name: admin, containerPort: 7100}
             - {name: redis, containerPort: 6379}
             - {name: http, containerPort: 7180}
+            {{- with include "kv.etcdPort" . }}
+            - {name: etcd, containerPort: {{ . }}}
+            {{- end }}
           # The ports open when the data directory has been read.
           startupProbe:
             httpGet: {path: /livez, port: admin, scheme: {{ $scheme }}}

@@ -2,6 +2,8 @@
 {{- /* It is immutable because `helm template` generates new values each time, which would lock everybody out. */}}
 {{- if .Values.tls.enabled }}
 {{- $names := concat (list "kv-node" "localhost") (include "kv.hosts" . | splitList ",") }}
+{{- /* The pods' names are always included, so that the etcd port can be enabled later. */}}
+{{- $names = append $names (print "*." (include "kv.podDomain" .)) }}
 {{- if and .Values.tls.issuer .Values.tls.secret }}
 {{- fail "set either tls.issuer or tls.secret" }}
 {{- else if .Values.tls.issuer }}

@@ -9,6 +9,9 @@ spec:
     - {name: admin, port: 7100}
     - {name: redis, port: 6379}
     - {name: http, port: 7180}
+    {{- with include "kv.etcdPort" . }}
+    - {name: etcd, port: {{ . }}}
+    {{- end }}
 ---
 apiVersion: v1
 kind: Service
