@@ -180,7 +180,7 @@ impl NodeError {
                 ..
             } => ". Nothing was changed; check --id, --cluster and --data-dir",
             Self::Listen { source, .. } if source.kind() == io::ErrorKind::AddrInUse => {
-                ". Choose another port with --listen (for 'start') or --base-port (for 'dev')"
+                ". Choose another port in its option, such as --listen, or --base-port for 'dev'"
             }
             Self::Doctor { source: DoctorError::InUse(_), .. } => {
                 ". Stop the node first, and restart it after the check"

@@ -43,7 +43,7 @@ fn etcdctl(address: &str, words: &str) -> String {
 
 fn await_ready(address: &str) {
     assert!(
-        (0..10).any(|_| try_etcdctl(address, "get ready").status.success()),
+        (0..30).any(|_| try_etcdctl(address, "get ready").status.success()),
         "{address} does not serve"
     );
 }
@@ -63,7 +63,7 @@ fn start_etcd(directory: PathBuf, address: &str) -> Process {
 
 fn start_node(cluster: &mut Cluster, at: usize, address: &str) {
     let mut command: Command = cluster.command(at);
-    command.args(["--etcd", address]);
+    command.args(["--etcd", address]).env_remove("KV_NODE_LEVEL");
     cluster.start_with(at, command);
 }
 
@@ -96,6 +96,13 @@ fn migration_copies_keys_and_leases_and_reports_each_kind_of_difference() {
     let migrate = |options: &[&str]| {
         cluster.kv(&[&["--output", "json", "migrate", &url], options].concat(), "")
     };
+    etcdctl(&source, &format!("put {} 1", "z".repeat(9_000)));
+    assert_eq!(
+        migrate(&[]).status.code(),
+        Some(2),
+        "a key that is too long is found before the copy"
+    );
+    etcdctl(&source, "del z --prefix");
     assert_eq!(report(&migrate(&[]), 0)["keys"], 21);
     assert_eq!(content(&own), content(&source));
     assert!(etcdctl(&own, &format!("lease timetolive {lease}")).contains("TTL(900s)"));
@@ -118,6 +125,26 @@ fn migration_copies_keys_and_leases_and_reports_each_kind_of_difference() {
     assert_eq!(content(&own), content(&source));
     etcdctl(&own, &format!("lease revoke {lease}"));
     assert_eq!(etcdctl(&own, "get leased"), "");
+}
+
+#[test]
+fn a_dropped_keyspace_stays_unavailable_and_a_restore_keeps_create_revisions() {
+    if !is_installed() {
+        return;
+    }
+    let ([own], mut cluster) = (addresses(), Cluster::prepare(1));
+    start_node(&mut cluster, 0, &own);
+    await_ready(&own);
+    for key in ["c", "a", "b", "b"] {
+        etcdctl(&own, &format!("put {key} 1"));
+    }
+    let (before, backup): (Value, PathBuf) = (content(&own), cluster.path("all.kvb"));
+    let kv = |words: &[&str]| assert!(cluster.kv(words, "").status.success(), "{words:?}");
+    kv(&["backup", backup.to_str().unwrap()]);
+    kv(&["keyspace", "drop", "etcd", "--yes"]);
+    assert!(String::from_utf8_lossy(&try_etcdctl(&own, "get a").stderr).contains("was dropped"));
+    kv(&["restore", backup.to_str().unwrap(), "--only", "etcd"]);
+    assert_eq!(content(&own), before);
 }
 
 #[test]

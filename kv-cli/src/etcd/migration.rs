@@ -36,8 +36,9 @@ const ZERO: Bytes = Bytes::from_static(&[0]);
 /// The size that a page and a transaction should have, and the most keys of either.
 const PAGE_BYTES: usize = 4 << 20;
 const PAGE_KEYS_MAX: usize = 500;
-/// The TTL in seconds of the leases until the comparison is over. Their holders cannot renew them here yet.
-const COPYING_TTL: i64 = 86_400;
+/// The TTL in seconds of the leases until the comparison is over. Their holders cannot renew them here yet. The
+/// odd number marks those that an interrupted run has left.
+const COPYING_TTL: i64 = 86_399;
 /// The most differences that are listed.
 const SHOWN_MAX: usize = 10;
 
@@ -117,6 +118,9 @@ pub(crate) fn migrate(
         return Err(Failure::Usage(what.into()));
     }
     let mut migration: Migration<'_> = Migration::open(session, args)?;
+    if !args.compare {
+        migration.check_limits()?;
+    }
     let Comparison { key_count, different_count, shown } = match args.compare {
         true => migration.compare()?,
         false => migration.copy().map_err(|cause| Failure::Partly {
@@ -186,6 +190,10 @@ impl<'a> Migration<'a> {
             ))
         };
         let owner: UserId = view.access.named(name).ok_or_else(unknown)?.0;
+        if args.compare {
+            // Opening the keyspace would create it.
+            session.client.keyspace(kv_types::revision::KEYSPACE)?;
+        }
         let store: Client = session.client.store().paced();
         let etcd = session.client.wait(Etcd::open(store.clone(), 0, Memory::new(usize::MAX)))?;
         let target = etcd.session(store, owner, Arc::new(|_, _| Ok(())));
@@ -221,8 +229,41 @@ impl<'a> Migration<'a> {
         Err(Failure::Mistyped { what, next: Some(next.into()) })
     }
 
+    /// Rejects a source that does not fit, before anything is copied.
+    fn check_limits(&mut self) -> Result<(), Failure> {
+        let mut key_counts: BTreeMap<i64, usize> = BTreeMap::new();
+        let mut request =
+            RangeRequest { revision: self.revision, limit: 2_000, keys_only: true, ..all_keys() };
+        loop {
+            let page: RangeResponse = read(&mut self.source, "KV/Range", &request)?;
+            for kv in &page.kvs {
+                let count: usize =
+                    *key_counts.entry(kv.lease).and_modify(|count| *count += 1).or_insert(1);
+                kv_etcd::check_import(kv, count, self.leases.get(&kv.lease).copied()).map_err(
+                    |why| Failure::Mistyped {
+                        what: format!(
+                            "cannot copy the key {}: {why}",
+                            quoted(&kv.key[..kv.key.len().min(100)])
+                        ),
+                        next: Some("Delete or change it at the source.".into()),
+                    },
+                )?;
+            }
+            let Some(key) = next_key(&page) else { return Ok(()) };
+            request.key = key;
+        }
+    }
+
     fn copy(&mut self) -> Result<Comparison, Failure> {
         let client = &self.session.client;
+        for lease in client.wait(self.target.lease_leases())?.leases {
+            let request = LeaseTimeToLiveRequest { id: lease.id, keys: false };
+            if !self.leases.contains_key(&lease.id)
+                && client.wait(self.target.lease_time_to_live(request))?.granted_ttl == COPYING_TTL
+            {
+                client.wait(self.target.lease_revoke(lease))?;
+            }
+        }
         self.leases
             .keys()
             .try_for_each(|id| client.wait(self.target.import_lease(*id, COPYING_TTL)))?;
@@ -353,15 +394,6 @@ impl<'a> Migration<'a> {
         if kvs.len() > 1 && kvs.iter().map(KeyValue::encoded_len).sum::<usize>() > PAGE_BYTES {
             return kvs.chunks(kvs.len() / 2).try_for_each(|half| self.import(half));
         }
-        match (self.session.client.wait(self.target.import(kvs)), kvs) {
-            (Err(status), [kv]) if status.code != Code::UNAVAILABLE => {
-                Err(Failure::Usage(format!("key {:.100}: {status}", quoted(&kv.key))))
-            }
-            // One at a time finds the key that exceeds a limit.
-            (Err(status), [_, ..]) if status.code != Code::UNAVAILABLE => {
-                kvs.chunks(1).try_for_each(|one| self.import(one))
-            }
-            (result, _) => Ok(result?),
-        }
+        Ok(self.session.client.wait(self.target.import(kvs))?)
     }
 }

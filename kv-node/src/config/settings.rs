@@ -233,6 +233,13 @@ impl StartArgs {
             Some(text) => parse_address("--etcd-advertise", text, &mut mistakes),
             None => self.etcd.clone().filter(|_| is_reachable).map(Address),
         };
+        if etcd_advertise
+            .as_ref()
+            .is_some_and(|it| it.0.parse::<SocketAddr>().is_ok_and(|it| it.ip().is_unspecified()))
+        {
+            mistakes
+                .push("--etcd-advertise: clients cannot connect to a wildcard; name a host".into());
+        }
         let (true, Some(address)) = (mistakes.is_empty(), address) else {
             return Err(NodeError::Config { mistakes });
         };

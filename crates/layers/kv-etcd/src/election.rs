@@ -72,24 +72,36 @@ impl<S: Store + 'static> Session<S> {
         if lease == 0 {
             lease = self.lease_grant(LeaseGrantRequest { ttl: DEFAULT_TTL, id: 0 }).await?.id;
         }
-        let key: Bytes = [&name[..], format!("/{lease:x}").as_bytes()].concat().into();
-        let put = self
-            .put(PutRequest {
-                key: key.clone(),
-                value,
-                lease,
-                prev_kv: true,
-                ..PutRequest::default()
+        let sign: &str = if lease < 0 { "-" } else { "" };
+        let key: Bytes =
+            [&name[..], format!("/{sign}{:x}", lease.unsigned_abs()).as_bytes()].concat().into();
+        let get: RequestOp = RangeRequest { key: key.clone(), ..RangeRequest::default() }.into();
+        let is_repeated = Compare {
+            key: key.clone(),
+            target: compare_target::VALUE,
+            value: value.clone(),
+            ..Compare::default()
+        };
+        let put: RequestOp =
+            PutRequest { key: key.clone(), value, lease, ..PutRequest::default() }.into();
+        let mut entered: TxnResponse = self
+            .txn(TxnRequest {
+                compare: vec![is_repeated],
+                success: vec![get.clone()],
+                failure: vec![put, get],
             })
             .await?;
-        let rev: i64 = put
-            .prev_kv
-            .as_ref()
-            .map_or_else(|| put.header.unwrap_or_default().revision, |kv| kv.create_revision);
+        let rev: i64 = entered
+            .responses
+            .pop()
+            .and_then(|it| it.response_range?.kvs.pop())
+            .unwrap_or_default()
+            .create_revision;
+        let is_new: bool = rev == entered.header.unwrap_or_default().revision;
         let leader = LeaderKey { name, key, rev, lease };
         let header = race(self.await_turn(hub, &leader), async { Err(interrupted.await) }).await;
         // An earlier call with the same lease may hold the lock. If the delete fails, the key ends with its lease.
-        if header == Err(Status::CANCELLED) && put.prev_kv.is_none() {
+        if header == Err(Status::CANCELLED) && is_new {
             _ = self
                 .resign(ProclaimRequest { leader: Some(leader.clone()), value: Bytes::new() })
                 .await;

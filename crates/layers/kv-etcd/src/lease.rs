@@ -22,7 +22,7 @@ use crate::status::{Result, Status};
 
 /// The TTLs in seconds. Like etcd with its default timing, we extend a shorter one.
 const TTL_MIN: i64 = 2;
-const TTL_MAX: i64 = 365 * 86_400;
+pub(crate) const TTL_MAX: i64 = 365 * 86_400;
 
 impl<S: Store + 'static> Session<S> {
     pub(crate) fn leases(&self) -> Leases<S> {
@@ -54,6 +54,13 @@ impl<S: Store + 'static> Session<S> {
             let create = WriteOp::Cas { key: self.lease_key(id), expect: Expect::Absent, value };
             match self.store.call(Call::Write(create)).await? {
                 Answer::Written(WriteResult::Cas { applied: true, version: Some(at) }) => {
+                    // Lock keys are named after the id alone. Checking after the write lets no two users both succeed.
+                    if request.id != 0
+                        && !self.namesakes(id).await.or(Err(Status::TIMED_OUT))?.is_empty()
+                    {
+                        self.leases().revoke(self.lease_id(id)).await.or(Err(Status::TIMED_OUT))?;
+                        return Err(Status::LEASE_EXISTS);
+                    }
                     return Ok(LeaseResponse { header: self.etcd.header(at), id, ttl });
                 }
                 _ if request.id != 0 => return Err(Status::LEASE_EXISTS),
@@ -62,8 +69,26 @@ impl<S: Store + 'static> Session<S> {
         }
     }
 
+    /// The leases of other users that have this id.
+    async fn namesakes(&self, id: i64) -> Result<Vec<LeaseId>> {
+        let (access, mut found) =
+            (answer::access(self.etcd.store.call(Call::Access).await?).access, Vec::new());
+        for &user in access.users.keys() {
+            let lease = LeaseId { user, ..self.lease_id(id) };
+            let get = Call::Get { key: self.etcd.system_key(lease.key()) };
+            if user != self.user && answer::found(self.etcd.store.call(get).await?).is_some() {
+                found.push(lease);
+            }
+        }
+        Ok(found)
+    }
+
     /// Creates or replaces a lease that another etcd server has granted.
     pub async fn import_lease(&self, id: i64, ttl: i64) -> Result {
+        // An earlier import may have named another owner. Its keys go too, and are then copied again.
+        for other in self.namesakes(id).await? {
+            self.leases().revoke(other).await?;
+        }
         let value = Value::string((ttl.clamp(TTL_MIN, TTL_MAX) * 1_000).to_string());
         self.store.call(Call::Write(WriteOp::Put { key: self.lease_key(id), value })).await?;
         Ok(())
@@ -71,10 +96,8 @@ impl<S: Store + 'static> Session<S> {
 
     /// `Lease.LeaseRevoke`.
     pub async fn lease_revoke(&self, Lease { id }: Lease) -> Result<HeaderResponse> {
-        if !self.leases().revoke(self.lease_id(id)).await? {
-            return Err(Status::LEASE_NOT_FOUND);
-        }
-        Ok(HeaderResponse { header: self.etcd.current_header().await.or(Err(Status::TIMED_OUT))? })
+        let at: Option<Timestamp> = self.leases().revoke_with_version(self.lease_id(id)).await?;
+        Ok(HeaderResponse { header: self.etcd.header(at.ok_or(Status::LEASE_NOT_FOUND)?) })
     }
 
     /// One message of `Lease.LeaseKeepAlive`. An unknown lease has a TTL of 0.

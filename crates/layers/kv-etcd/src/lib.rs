@@ -40,7 +40,7 @@ pub use hub::Hub;
 pub use memory::{Memory, Reservation};
 pub use session::{Etcd, Permissions, Session};
 pub use status::{Code, Result, Status};
-pub use validate::{REQUEST_BYTES_MAX, check_txn_size};
+pub use validate::{REQUEST_BYTES_MAX, check_import, check_txn_size};
 pub use watch::Peer;
 
 /// The etcd version that we report. Kubernetes trusts progress notifications only from versions that it knows.

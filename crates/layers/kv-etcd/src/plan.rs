@@ -117,7 +117,9 @@ impl<S: Store + 'static> Session<S> {
             });
         }
         for step in &steps {
-            if let Step::Range(range @ RangeRequest { revision: 1.., .. }) = step {
+            if let Step::Range(range) = step
+                && range.revision != 0
+            {
                 self.check_revision(source, range).await?;
             }
         }

@@ -11,7 +11,7 @@ use kv_types::feed::Feed;
 use kv_types::id::{KeyspaceId, ShardId, Timestamp};
 use kv_types::keyspace::{Keyspace, KeyspaceChange, Setting};
 use kv_types::level::FormatLevel;
-use kv_types::op::{Key, KeyRange};
+use kv_types::op::{Key, KeyRange, PageLimit};
 use kv_types::revision::{self, KEYSPACE};
 use kv_types::ring;
 use kv_watch::Leases;
@@ -59,12 +59,9 @@ pub struct Session<S> {
 impl<S: Store + 'static> Etcd<S> {
     /// Finds the keyspace and its change feed, and creates them if necessary. `store` needs all permissions.
     pub async fn open(store: S, member_id: u64, memory: Memory) -> Result<Arc<Self>> {
-        if answer::levels(store.call(Call::Levels).await?).level < FormatLevel::ETCD {
-            let text: &str = "the etcd API needs format version 3; upgrade all nodes, then run 'kv cluster upgrade'";
-            return Err(Status::new(Code::UNAVAILABLE, text));
-        }
+        check_level(&store).await?;
         let Leases { system, shard_count, .. } = Leases::open(store.clone()).await?;
-        let keyspace: KeyspaceId = open_keyspace(&store).await?;
+        let keyspace: KeyspaceId = open_keyspace(&store, system).await?;
         let feed: Option<Feed> = catalog::schema(&store).await?.schema.feed(keyspace);
         // Continuous backup may have been first with a feed that has only keys.
         if !feed.is_some_and(|feed| feed.has_values) {
@@ -132,7 +129,20 @@ impl<S: Store + 'static> Etcd<S> {
     }
 }
 
-async fn open_keyspace<S: Store>(store: &S) -> Result<KeyspaceId> {
+pub(crate) async fn check_level<S: Store>(store: &S) -> Result {
+    if answer::levels(store.call(Call::Levels).await?).level < FormatLevel::ETCD {
+        let text: &str =
+            "the etcd API needs format version 3; upgrade all nodes, then run 'kv cluster upgrade'";
+        return Err(Status::new(Code::UNAVAILABLE, text));
+    }
+    Ok(())
+}
+
+async fn open_keyspace<S: Store>(store: &S, system: KeyspaceId) -> Result<KeyspaceId> {
+    let range: KeyRange =
+        KeyRange::prefix(format!("{}compacted/", revision::STATE_PREFIX)).within(system);
+    let scan = Call::ScanAt { range, at: catalog::timestamp(store).await?, limit: PageLimit::MAX };
+    let was_used: bool = !answer::page(store.call(scan).await?).rows.is_empty();
     let mut failure: Option<Status> = None;
     loop {
         let found: Option<Keyspace> =
@@ -144,6 +154,8 @@ async fn open_keyspace<S: Store>(store: &S) -> Result<KeyspaceId> {
                 return Ok(keyspace.id);
             }
             Some(_) => KeyspaceChange::Alter(KEYSPACE.into(), settings),
+            // Kubernetes would take a new, empty one to mean that all its objects are gone.
+            None if was_used => return Err(Status::DROPPED),
             None => KeyspaceChange::Create(KEYSPACE.into(), settings),
         };
         // One failure is expected if another node is doing the same.

@@ -76,6 +76,7 @@ impl Status {
         // etcd has none of these.
         ABORTED: UNAVAILABLE "the request conflicted with other transactions and changed nothing; retry it",
         RESET: UNAVAILABLE "the keyspace 'etcd' or its change feed was removed; retry the request",
+        DROPPED: UNAVAILABLE "the keyspace 'etcd' was dropped; run 'kv keyspace undrop' or 'kv keyspace create'",
         OVER_BUDGET: EXHAUSTED "the response is too large for this node; read in pages with a limit, or raise --memory",
     }
 

@@ -33,7 +33,7 @@ use crate::range::{Listing, Overlay, Source};
 use crate::session::Session;
 use crate::span::Span;
 use crate::status::{Result, Status};
-use crate::validate::{Op, Use, checked_span, validate};
+use crate::validate::{Op, Use, validate};
 
 /// For how long an aborted transaction is retried, and the pause before each retry.
 const RETRY_TIME: Duration = Duration::from_secs(7);
@@ -66,12 +66,21 @@ impl<S: Store> Drop for Open<'_, S> {
 impl<S: Store + 'static> Session<S> {
     /// `KV.Range`.
     pub async fn range(&self, request: RangeRequest) -> Result<RangeResponse> {
+        // In etcd a negative revision means the newest one here, but is compacted in a transaction.
+        let request = RangeRequest { revision: request.revision.max(0), ..request };
         Ok(self.alone(request.into()).await?.response_range.unwrap_or_default())
     }
 
     /// `KV.Put`.
     pub async fn put(&self, request: PutRequest) -> Result<PutResponse> {
-        Ok(self.alone(request.into()).await?.response_put.unwrap_or_default())
+        let lease: i64 = request.lease;
+        let result: Result<ResponseOp> = self.alone(request.into()).await;
+        if lease != 0 && result == Err(Status::KEY_NOT_FOUND) {
+            // Outside a transaction, etcd reports a missing lease before a missing key.
+            answer::found(self.store.call(Call::Get { key: self.lease_key(lease) }).await?)
+                .ok_or(Status::LEASE_NOT_FOUND)?;
+        }
+        Ok(result?.response_put.unwrap_or_default())
     }
 
     /// `KV.DeleteRange`.
@@ -112,7 +121,6 @@ impl<S: Store + 'static> Session<S> {
 
     /// Stores keys of another etcd server with their create revisions, versions and leases, in one transaction.
     pub async fn import(&self, kvs: &[KeyValue]) -> Result {
-        kvs.iter().try_for_each(|kv| checked_span(&kv.key, &Bytes::new()).map(drop))?;
         self.retrying(|open| self.commit(open, kvs, &[])).await.map(drop)
     }
 
@@ -123,7 +131,7 @@ impl<S: Store + 'static> Session<S> {
         else {
             return Ok(None);
         };
-        if !request.range_end.is_empty() || request.revision > 0 {
+        if !request.range_end.is_empty() || request.revision != 0 {
             return Ok(None);
         }
         let (key, mut listing): (Key, Listing<'_>) =
@@ -147,7 +155,7 @@ impl<S: Store + 'static> Session<S> {
 
     fn as_one_write(&self, txn: &TxnRequest) -> Option<WriteOp> {
         let is_plain_read =
-            |op: &RequestOp| op.request_range.as_ref().is_some_and(|range| range.revision <= 0);
+            |op: &RequestOp| op.request_range.as_ref().is_some_and(|range| range.revision == 0);
         let mut writes = txn.success.iter().filter(|op| !is_plain_read(op));
         let (key, value): (&Bytes, Option<Value>) = match Op::of(writes.next()?).ok()? {
             Op::Put(PutRequest {

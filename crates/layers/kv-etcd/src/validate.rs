@@ -3,11 +3,13 @@
 use bytes::Bytes;
 use kv_types::access::Right;
 use kv_types::op::KEY_BYTES_MAX;
+use kv_watch::{LEASE_KEYS_MAX, LEASED_KEY_BYTES_MAX};
 use prost::Message as _;
 
+use crate::lease::TTL_MAX;
 use crate::messages::{
-    DeleteRangeRequest, Empty, PutRequest, RangeRequest, RequestOp, TxnRequest, compare_result,
-    compare_target, sort_order, sort_target,
+    DeleteRangeRequest, Empty, KeyValue, PutRequest, RangeRequest, RequestOp, TxnRequest,
+    compare_result, compare_target, sort_order, sort_target,
 };
 use crate::span::{Span, TAG};
 use crate::status::{Code, Result, Status};
@@ -110,6 +112,24 @@ pub(crate) fn checked_span(key: &Bytes, end: &Bytes) -> Result<Span> {
         return Err(Status::new(Code::INVALID, format!("a key can have at most {max} bytes")));
     }
     require(!key.is_empty(), Status::EMPTY_KEY).map(|()| Span::new(key, end))
+}
+
+/// Checks that a key of another server fits. Its lease, if it has one, has so many keys and this TTL.
+pub fn check_import(kv: &KeyValue, key_count: usize, ttl: Option<i64>) -> Result {
+    let (id, bytes_max): (i64, usize) = (kv.lease, LEASED_KEY_BYTES_MAX - TAG.len());
+    let text: String = match ttl {
+        Some(ttl) if ttl > TTL_MAX => {
+            format!("its lease {id:016x} has a TTL of more than {TTL_MAX} s")
+        }
+        Some(_) if key_count > LEASE_KEYS_MAX => {
+            format!("its lease {id:016x} has more than {LEASE_KEYS_MAX} keys")
+        }
+        Some(_) if kv.key.len() > bytes_max => {
+            format!("a key with a lease can have at most {bytes_max} bytes")
+        }
+        Some(_) | None => return checked_span(&kv.key, &Bytes::new()).map(drop),
+    };
+    Err(Status::new(Code::INVALID, text))
 }
 
 /// Adds to `uses`, and returns whether a key that is put could be written twice.

@@ -28,7 +28,7 @@ use crate::{PAUSE, schema, set_feed};
 /// The most keys of a lease. Its end takes three operations for each, in one transaction.
 pub const LEASE_KEYS_MAX: usize = 2_048;
 /// The longest key of a lease, so that this transaction stays below its limit of bytes.
-const KEY_BYTES_MAX: usize = 1_024;
+pub const LEASED_KEY_BYTES_MAX: usize = 1_024;
 /// The lifetimes of a lease. A shorter one would end during an election.
 const LIFETIMES: std::ops::RangeInclusive<Duration> =
     Duration::from_secs(1)..=Duration::from_secs(365 * 86_400);
@@ -100,7 +100,7 @@ pub(crate) fn full() -> ValueError {
 
 pub(crate) fn check_key(key: &Key) -> Result<(), ValueError> {
     match key.bytes.len() {
-        ..=KEY_BYTES_MAX => Ok(()),
+        ..=LEASED_KEY_BYTES_MAX => Ok(()),
         _ => Err(ErrorKind::TooLarge.because("a key attached to a lease can be at most 1 KiB")),
     }
 }
@@ -288,7 +288,13 @@ impl<S: Store + 'static> Leases<S> {
 
     /// Ends a lease with its keys. Returns false if it had ended before.
     pub async fn revoke(&self, id: LeaseId) -> Result<bool, S::Error> {
-        Ok(self.end(id, None).await? == Ending::Ended)
+        Ok(self.revoke_with_version(id).await?.is_some())
+    }
+
+    /// Like [`Leases::revoke`], but returns the version at which the keys were deleted.
+    pub async fn revoke_with_version(&self, id: LeaseId) -> Result<Option<Timestamp>, S::Error> {
+        let (ending, version) = self.end(id, None).await?;
+        Ok(version.filter(|_| ending == Ending::Ended))
     }
 
     /// Ends a lease with its keys, unless it was renewed after the `expected` version.
@@ -296,7 +302,7 @@ impl<S: Store + 'static> Leases<S> {
         &self,
         id: LeaseId,
         expected: Option<Timestamp>,
-    ) -> Result<Ending, S::Error> {
+    ) -> Result<(Ending, Option<Timestamp>), S::Error> {
         let attempt = |txn: TxnHandle| async move {
             let found = self.read(txn, TxnOp::GetForUpdate { key: self.own(id.key()) }).await?;
             let Some(Found { version, value: Value::String(value) }) = found else {
@@ -320,7 +326,7 @@ impl<S: Store + 'static> Leases<S> {
             self.step(txn, TxnOp::Delete { key: self.own(id.rows()) }).await?;
             self.step(txn, TxnOp::Delete { key: self.own(id.key()) }).await.map(|_| Ending::Ended)
         };
-        Ok(self.transact(attempt).await?.0)
+        self.transact(attempt).await
     }
 
     /// Deletes a row of a lease, and its key if the lease still owns that once it is locked.

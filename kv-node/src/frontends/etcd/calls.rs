@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use futures_util::FutureExt as _;
 use hyper::body::Incoming;
 use hyper::header::{CONTENT_TYPE, ORIGIN};
 use hyper::{Request, Response, StatusCode};
@@ -26,6 +27,9 @@ use super::Server;
 use super::connection::Connection;
 use super::wire::{Format, LARGE_BYTES, Reply, Requests};
 use crate::frontends::http::SILENCE_MAX;
+
+/// The most leases that a stream renews at a time.
+const RENEWALS_MAX: usize = 128;
 
 macro_rules! methods {
     ($($service:literal { $($method:ident: $($path:literal)|+),* })*) => {
@@ -344,7 +348,17 @@ impl Stream {
             (self.call.connection.session(self.call.login).await?, self.call.requests.format);
         if self.call.method == Method::LeaseKeepAlive {
             while let Some(message) = self.call.requests.next().await? {
-                self.reply(&session.lease_keep_alive(format.decode(message)?).await?).await?;
+                // A client renews all its leases on one stream. One sync for each would let them expire.
+                let mut renewals = vec![session.lease_keep_alive(format.decode(message)?)];
+                while renewals.len() < RENEWALS_MAX
+                    && let Some(more) =
+                        self.call.requests.next().now_or_never().transpose()?.flatten()
+                {
+                    renewals.push(session.lease_keep_alive(format.decode(more)?));
+                }
+                for response in futures_util::future::join_all(renewals).await {
+                    self.reply(&response?).await?;
+                }
             }
             return Ok(());
         }

@@ -32,9 +32,10 @@ use crate::security::{Origin, Port, Visitor, credentials_in};
 
 /// The prefix of the tokens of `Authenticate`. They encode the credentials, so every node can check them.
 const TOKEN_PREFIX: &str = "kve_";
-/// The flow control windows. A stream whose requests wait must leave room for the others of its connection.
-const STREAM_WINDOW: u32 = 256 * 1024;
-const CONNECTION_WINDOW: u32 = 4 * STREAM_WINDOW;
+/// The flow control windows. h2 counts each small frame as 256 bytes, and closes the connection if they exceed half of
+/// its window. A stream that is full of keepalive requests must stay below that.
+const STREAM_WINDOW: u32 = 128 * 1024;
+const CONNECTION_WINDOW: u32 = 128 * STREAM_WINDOW;
 /// How often a connection is checked for responses that its client does not take.
 const STALL_INTERVAL: Duration = Duration::from_secs(5);
 
