@@ -26,6 +26,11 @@ impl FromStr for At {
     type Err = &'static str;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
+        if matches!(text.len(), 10 | 13) && text.parse::<u64>().is_ok() {
+            return Err(
+                "this looks like a Unix time, not a version; write a time such as 2030-01-31T12:00:00Z",
+            );
+        }
         let version = text.parse().ok().map(|number| Self::Version(Timestamp(number)));
         version
             .or_else(|| moment::read(text).map(moment::millis).map(Self::Time))

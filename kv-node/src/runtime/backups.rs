@@ -59,7 +59,10 @@ impl BackupArgs {
             );
         }
         let continuous: Option<Duration> = self.backup_continuous.then_some(CHANGES_INTERVAL);
-        Some(Schedule::new(directory, self.backup_every, self.backup_keep.into(), continuous))
+        let mut schedule =
+            Schedule::new(directory, self.backup_every, self.backup_keep.into(), continuous);
+        schedule.clock = std::time::SystemTime::now;
+        Some(schedule)
     }
 }
 

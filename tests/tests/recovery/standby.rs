@@ -1,6 +1,7 @@
 //! A standby that follows a directory through restarts and changes of keyspaces.
 
-use std::fs;
+use std::time::{Duration, Instant};
+use std::{fs, thread};
 
 use kv_tests::cluster::Cluster;
 use kv_tests::process::Process;
@@ -33,7 +34,13 @@ fn a_promoted_standby_has_the_last_write_and_a_gap_is_never_skipped() {
         });
         process
     };
+    let stale = tempfile::tempdir().unwrap();
+    kv(&source, &format!("backup {}", stale.path().display()), 0);
+    script(&source, "keyspace create redis.system\nuse redis.system\nput newer 1\n");
+    await_restore_point(&source);
     follow("first.log").kill();
+    let promote: String = format!("restore {} --promote --source-lost", stale.path().display());
+    assert!(kv(&standby, &promote, 2).contains("these backups end at"));
     assert!(kv(&standby, "cluster status", 0).contains("is a standby"));
     assert!(
         String::from_utf8_lossy(&standby.kv(&["doctor"], "").stdout)
@@ -50,6 +57,12 @@ fn a_promoted_standby_has_the_last_write_and_a_gap_is_never_skipped() {
     script(&source, "keyspace create again --default-ttl 1h\nuse again\nput new 1\n");
     await_restore_point(&source);
     let mut follower: Process = follow("second.log");
+    // Two keyspaces swap their names within one change file.
+    script(
+        &source,
+        "keyspace drop lost\nkeyspace drop again\n\
+         keyspace undrop lost --as again\nkeyspace undrop again --as lost\n",
+    );
     script(&source, "keyspace undrop back\nput last write\n");
     kv(&standby, &restore("--promote"), 0);
     assert!(follower.wait().success(), "{}", follower.log());
@@ -73,4 +86,28 @@ fn a_promoted_standby_has_the_last_write_and_a_gap_is_never_skipped() {
     let repaired = || command(&standby, &restore("--only lost --into gap")).output().ok();
     wait::until("the newest point can be restored", || repaired().filter(|it| it.status.success()));
     assert_eq!(export(&standby, "--keyspace gap"), export(&source, "--keyspace lost"));
+}
+
+#[test]
+fn a_restore_to_a_time_after_an_outage_has_no_later_writes() {
+    let backups = tempfile::tempdir().unwrap();
+    let options: String =
+        format!("--shards 1 --backup-continuous --backup-to {}", backups.path().display());
+    let mut source: Cluster = start(1, |_, it| with(it, &options));
+    script(&source, "put key good\n");
+    await_restore_point(&source);
+    source.kill(0);
+    // Cluster time must still lag when the next restore points are taken.
+    thread::sleep(Duration::from_secs(25));
+    source.start_with(0, with(source.command(0), &options));
+    let (before, since): (String, Instant) = (export(&source, ""), Instant::now());
+    script(&source, "put key bad\n");
+    await_restore_point(&source);
+    let age: u64 = since.elapsed().as_secs() + 3;
+    kv(
+        &source,
+        &format!("restore {} --at {age}s --only default --into past", backups.path().display()),
+        0,
+    );
+    assert_eq!(export(&source, "--keyspace past"), before);
 }

@@ -86,8 +86,9 @@ pub struct Chain {
     layers: Vec<Layer>,
     /// The file that has the items of the last key.
     current: usize,
-    /// The last key.
+    /// The last key, and its version.
     key: Key,
+    version: Timestamp,
     tally: Tally,
 }
 
@@ -112,7 +113,14 @@ impl Chain {
             layers.push(Layer::new(Reader::open(files, earlier)?.1)?);
             base = found.base;
         }
-        Ok(Self { header, layers, current: 0, key: Key::new(""), tally: Tally::default() })
+        Ok(Self {
+            header,
+            layers,
+            current: 0,
+            key: Key::new(""),
+            version: Timestamp(0),
+            tally: Tally::default(),
+        })
     }
 
     /// The number of files.
@@ -178,10 +186,13 @@ impl Chain {
                     [Some(self.key.bytes.clone()), value, kind, field, expires, field_expires];
                 let record =
                     Record::of(cells).map_err(|mistake| Flaw::of(&layer.reader.path, mistake))?;
-                return Ok(Some((&self.key, record)));
+                return Ok(Some((
+                    &self.key,
+                    self.header.keep_create_revision(self.key.keyspace, self.version, record),
+                )));
             }
-            let Some((key, _)) = self.next_key()? else { return Ok(None) };
-            self.key = key;
+            let Some(next) = self.next_key()? else { return Ok(None) };
+            (self.key, self.version) = next;
         }
     }
 }

@@ -32,13 +32,14 @@ use kv_types::index::Shape;
 use kv_types::keyspace::Setting;
 use kv_types::level::FormatLevel;
 use kv_types::op::Key;
+use kv_types::revision;
 use kv_types::{codec, planted};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::moment;
-use crate::record::Record;
+use crate::record::{Item, Record};
 
 /// The end of a backup's name.
 pub const EXTENSION: &str = "kvb";
@@ -113,6 +114,25 @@ impl Header {
 
     pub(crate) fn system(&self) -> Option<KeyspaceId> {
         self.keyspaces.iter().find(|it| it.name == kv_types::lease::KEYSPACE).map(|it| it.id)
+    }
+
+    /// Prepares a record for a restore. An etcd key that was written once takes its create revision from its version,
+    /// which is about to change. Queues depend on the order of those revisions.
+    pub(crate) fn keep_create_revision(
+        &self,
+        keyspace: KeyspaceId,
+        version: Timestamp,
+        mut record: Record,
+    ) -> Record {
+        if let Item::String(stored) = &mut record.item
+            && record.key.starts_with(b"{e}")
+            && self.keyspaces.iter().any(|it| it.id == keyspace && it.name == revision::KEYSPACE)
+            && let (header, value) = revision::Header::decode(version, stored.clone())
+            && value.len() < stored.len()
+        {
+            *stored = header.encode(&value);
+        }
+        record
     }
 
     /// The moment for people.

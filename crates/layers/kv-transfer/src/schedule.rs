@@ -8,7 +8,7 @@
 
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
 use kv_router::Call;
@@ -34,13 +34,15 @@ const LEASE: Duration = Duration::from_secs(5);
 const TICK: Duration = Duration::from_millis(250);
 /// How often the runner checks that nobody has deleted a file that the newest restore point needs.
 const AUDIT_INTERVAL: Duration = Duration::from_secs(30);
+/// A smaller lag of cluster time is ordinary clock skew, and is not recorded.
+const LAG_MS_MIN: u64 = 500;
 /// The longest pause between two attempts.
 const RETRY_MAX: Duration = Duration::from_secs(300);
 /// The failures in a row after which the runner lets another node try, which may reach the storage.
 const FAILURES_MAX: u32 = 8;
 
 /// When backups are taken, and where.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct Schedule {
     /// The directory or URL.
@@ -51,6 +53,8 @@ pub struct Schedule {
     pub keep: usize,
     /// The time between two change files; none without continuous backup.
     pub continuous: Option<Duration>,
+    /// The wall clock, against which change files record the lag of cluster time.
+    pub clock: fn() -> SystemTime,
 }
 
 impl Schedule {
@@ -61,7 +65,7 @@ impl Schedule {
         keep: usize,
         continuous: Option<Duration>,
     ) -> Self {
-        Self { directory, every, keep: keep.max(1), continuous }
+        Self { directory, every, keep: keep.max(1), continuous, clock: || SystemTime::UNIX_EPOCH }
     }
 }
 
@@ -357,9 +361,13 @@ impl<S: Handle> Scheduler<S> {
 
     async fn save_changes_since(&self, previous: &Header) -> Result<Header, Error<S::Error>> {
         enable_feeds(&self.cluster.store).await?;
+        let clock_ms: u64 = crate::moment::millis((self.schedule.clock)());
         let header =
             Header { base: Some(previous.at), ..describe(&self.cluster, previous.cluster).await? };
-        let file = ChangeFile::new(&self.schedule.directory, previous.at, header.at);
+        let lag_ms: u64 = Some(clock_ms.saturating_sub(header.at.millis()))
+            .filter(|it| *it > LAG_MS_MIN)
+            .unwrap_or(0);
+        let file = ChangeFile::new(&self.schedule.directory, previous.at, header.at, lag_ms);
         let mut upload: Box<dyn Upload> = self.storage.create(&file.path).map_err(Error::Output)?;
         capture(&self.cluster, [previous, &header], &mut upload).await?;
         self.publish(upload, &file.path, || file.verify(&*self.storage, header.cluster).map(drop))?;

@@ -8,12 +8,12 @@ use std::time::{Duration, Instant};
 use kv_client::{Client, ClientError, Timestamp};
 use kv_task::{StoreError as _, catalog};
 use kv_transfer::{
-    ChangeFile, Error, Files, Flaw, Header, Replay, Restore, RestorePoint, Selection,
+    ChangeFile, Error, Files, Flaw, Header, Plan, Replay, Restore, RestorePoint, Selection,
 };
 use kv_types::id::ClusterId;
 use serde_json::json;
 
-use super::restore::{add_indexes_and_users, plan, report};
+use super::restore::{add_indexes_and_users, compare_permissions, plan, report};
 use crate::args::RestoreArgs;
 use crate::exit::ExitCode;
 use crate::failure::Failure;
@@ -61,6 +61,19 @@ pub(super) fn run(
         return Err(refusal(
             "this cluster is not a standby: it was promoted already, or has not loaded a full backup",
             "To make an empty cluster a standby, run 'kv restore --follow'.",
+        ));
+    } else if let Some(position) = open()?.position().filter(|_| args.at.is_none())
+        // A follower may have got further since the directory was listed.
+        && position > point.header.at
+        && position > RestorePoint::find(files, &args.path, Timestamp::MAX)?.header.at
+    {
+        return Err(refusal(
+            format!(
+                "this cluster has the data as of {}, but these backups end at {}",
+                at::shown(position),
+                point.header.time()
+            ),
+            "Check the location. To discard the newer data, add --at 0s.",
         ));
     } else if args.promote && !args.source_lost && args.at.is_none() {
         await_last_changes(session, files, &args.path, point.header.at)?;
@@ -130,7 +143,7 @@ pub(super) fn run(
         result => result.map_err(unfinished)?,
     }
     if args.follow {
-        return follow(session, (files, &args.path), (replay, source), out)?.map_err(unfinished);
+        return follow(session, (files, args), (replay, source), out)?.map_err(unfinished);
     } else if args.promote {
         client.wait(await_time(&cluster.store, header.at)).map_err(unfinished)?;
     }
@@ -174,7 +187,7 @@ fn taken_over() -> Failure {
 /// Applies new files until another run takes over. It outlasts outages of the bucket and of the standby.
 fn follow(
     session: &Session,
-    (files, directory): (&dyn Files, &Path),
+    (files, args): (&dyn Files, &RestoreArgs),
     (mut replay, source): (Replay<'_, Client>, ClusterId),
     out: &mut dyn Write,
 ) -> Result<Result<ExitCode, Error<ClientError>>, Failure> {
@@ -201,9 +214,15 @@ fn follow(
         }
         let step = async {
             replay.check_fence().await?;
-            for file in ChangeFile::between(files, directory, position, Timestamp::MAX)? {
+            for file in ChangeFile::between(files, &args.path, position, Timestamp::MAX)? {
                 // Half of a corrupt file would leave no snapshot to promote.
-                file.verify(files, source)?;
+                let header: Header = file.verify(files, source)?;
+                // The source may have restricted access since the standby began.
+                if let Ok(plan) =
+                    Plan::of::<ClientError>(&header, args.only.as_deref(), args.into.as_deref())
+                {
+                    compare_permissions(session, args, &header, &plan).await?;
+                }
                 replay.apply(files, &file, &|| {}).await?;
             }
             Ok(())

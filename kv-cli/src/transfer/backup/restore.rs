@@ -5,7 +5,9 @@ use std::path::PathBuf;
 
 use kv_client::indexes::Build;
 use kv_client::{ClientError, Timestamp};
-use kv_transfer::{Chain, Error, Files, Header, PermissionChanges, Plan, Restore, RestorePoint};
+use kv_transfer::{
+    Chain, ChangeFile, Error, Files, Header, PermissionChanges, Plan, Restore, RestorePoint,
+};
 use kv_types::access::Right;
 use kv_types::keyspace::{DEFAULT_NAME, SYSTEM_NAMES};
 use serde_json::json;
@@ -30,8 +32,12 @@ pub(crate) fn restore(
     let files: &dyn Files = &*source(&args.path)?;
     let mut path: PathBuf = args.path.clone();
     if is_directory(&path) {
-        let point =
-            RestorePoint::find(files, &path, args.at.map_or(Ok(Timestamp::MAX), At::in_backup)?)?;
+        let until: Timestamp = match args.at {
+            None => Timestamp::MAX,
+            Some(At::Version(version)) => version,
+            Some(time) => ChangeFile::cluster_time(files, &path, time.in_backup()?)?,
+        };
+        let point = RestorePoint::find(files, &path, until)?;
         // An interrupted restore must be resumed in the same way, even if its latest point is now a full backup.
         if args.follow
             || args.promote
@@ -93,19 +99,27 @@ pub(super) fn plan(
         Permissions::fetch(session)?.check_keyspace(Right::Admin, kv_types::lease::KEYSPACE)?;
         session.client.wait(replay::await_time(session.client.store(), header.at))?;
     }
+    let differences: Vec<String> =
+        session.client.wait(compare_permissions(session, args, header, &plan))?;
+    Ok((plan, differences))
+}
+
+/// How the permissions here differ from those in the backup. Wider ones are an error unless the user accepts them.
+pub(super) async fn compare_permissions(
+    session: &Session,
+    args: &RestoreArgs,
+    header: &Header,
+    plan: &Plan,
+) -> Result<Vec<String>, Error<ClientError>> {
     let PermissionChanges { wider, other, .. } =
-        session.client.wait(PermissionChanges::of(&session.cluster().store, header, &plan))?;
+        PermissionChanges::of(&session.cluster().store, header, plan).await?;
     if !wider.is_empty() && !args.allow_wider_access {
         let what: String = format!("the restore would widen access: {}", wider.join("; "));
         let next: &str =
             "Revoke these permissions first, or accept them with --allow-wider-access.";
-        return Err(Error::<ClientError>::Refused(
-            crate::notation::escaped(&what).to_string(),
-            Some(next.into()),
-        )
-        .into());
+        return Err(Error::Refused(crate::notation::escaped(&what).to_string(), Some(next.into())));
     }
-    Ok((plan, [wider, other].concat()))
+    Ok([wider, other].concat())
 }
 
 pub(super) fn add_indexes_and_users(

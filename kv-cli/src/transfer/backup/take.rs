@@ -95,6 +95,14 @@ fn take_into(
     let (cluster, id) = (session.cluster(), session.client.map()?.map.cluster);
     let target = Target::of(storage, path, id, args.full || args.at.is_some())?;
     let at = args.at.map(|at| at.in_cluster(session)).transpose()?;
+    if let Some(time) = crate::status::standby_position(session).map(crate::at::shown) {
+        let lacks: &str =
+            "so its backup lacks indexes, users and settings; back up the source instead";
+        crate::output::warn(
+            session,
+            &format!("this cluster is a standby with the data as of {time}, {lacks}"),
+        );
+    }
     let (mut backup, unheld) = session.client.wait(Backup::begin_at(&cluster, id, at))?;
     if let Some(error) = unheld {
         session.remark(&format!(

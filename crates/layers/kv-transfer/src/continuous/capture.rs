@@ -60,8 +60,8 @@ pub(crate) async fn capture<S: Handle>(
     for keyspace in
         Vec::from_iter(header.keyspaces.iter().map(|it| it.id).filter(|id| !id.is_eventual()))
     {
-        // A keyspace that was undropped has keys that no feed mentions.
-        if previous.keyspaces.iter().any(|it| it.id == keyspace) {
+        // A keyspace that was undropped has keys that no feed mentions, and it may have a new name.
+        if name_in(previous, keyspace) == name_in(header, keyspace) {
             match snapshot.copy_changed(&mut writer, (keyspace, shard_count), previous.at).await {
                 Err(Error::Store(error))
                     if matches!(
@@ -78,6 +78,10 @@ pub(crate) async fn capture<S: Handle>(
         snapshot.copy_all(&mut writer, keyspace).await?;
     }
     writer.push(Entry::End(Tally::default())).map_err(Error::Output)
+}
+
+fn name_in(header: &Header, keyspace: KeyspaceId) -> Option<&str> {
+    header.keyspaces.iter().find(|it| it.id == keyspace).map(|it| it.name.as_str())
 }
 
 /// The state of a changed key.

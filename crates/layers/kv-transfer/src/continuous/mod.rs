@@ -38,6 +38,8 @@ pub struct ChangeFile {
     pub from: Timestamp,
     /// The restore point that it leads to.
     pub to: Timestamp,
+    /// How far cluster time was behind the clocks, as it is after an outage.
+    lag_ms: u64,
 }
 
 /// The beginning of the name of a file that ends at `to`. Names sort by it.
@@ -50,11 +52,17 @@ fn with_hint(Flaw(what): Flaw, from: Timestamp) -> Flaw {
 }
 
 impl ChangeFile {
-    pub(crate) fn new(directory: &Path, from: Timestamp, to: Timestamp) -> Self {
+    pub(crate) fn new(directory: &Path, from: Timestamp, to: Timestamp, lag_ms: u64) -> Self {
+        let lag: String = if lag_ms > 0 { format!("_{lag_ms}") } else { String::new() };
         Self {
-            path: directory.join(DIRECTORY).join(format!("{}_{}.kvc", name_prefix(to), from.0)),
+            path: directory.join(DIRECTORY).join(format!(
+                "{}_{}{lag}.kvc",
+                name_prefix(to),
+                from.0
+            )),
             from,
             to,
+            lag_ms,
         }
     }
 
@@ -63,7 +71,13 @@ impl ChangeFile {
         let name: &str =
             path.file_name()?.to_str().filter(|it| !it.starts_with('.'))?.strip_suffix(".kvc")?;
         let (to, from) = name.split_once('_')?.1.split_once('_')?;
-        Some(Self { from: Timestamp(from.parse().ok()?), to: Timestamp(to.parse().ok()?), path })
+        let (from, lag) = from.split_once('_').unwrap_or((from, "0"));
+        Some(Self {
+            lag_ms: lag.parse().ok()?,
+            from: Timestamp(from.parse().ok()?),
+            to: Timestamp(to.parse().ok()?),
+            path,
+        })
     }
 
     /// The files of a backup directory that end after a timestamp, the oldest first.
@@ -74,6 +88,20 @@ impl ChangeFile {
             paths.into_iter().filter_map(Self::parse).filter(|it| it.to > after).collect();
         all.sort_by_key(|file| (file.to, file.from));
         Ok(all)
+    }
+
+    /// Converts a time of the clocks into cluster time, so that no restore point up to it has later writes.
+    pub fn cluster_time(
+        files: &dyn Files,
+        directory: &Path,
+        time: Timestamp,
+    ) -> Result<Timestamp, Flaw> {
+        let later = Self::list(files, directory, Timestamp(0))?
+            .into_iter()
+            .filter(|it| it.lag_ms > time.millis().saturating_sub(it.to.millis()));
+        Ok(later
+            .map(|it| it.from.max(Timestamp::at_millis(time.millis().saturating_sub(it.lag_ms))))
+            .fold(time, Ord::min))
     }
 
     /// The fewest of the `listed` files that lead from the snapshot at `start` as far as possible. A file that replaces
@@ -157,7 +185,7 @@ pub(crate) enum Step {
 pub(crate) struct ChangeReader {
     header: Header,
     reader: Reader,
-    key: Option<Key>,
+    key: Option<(Key, Timestamp)>,
     is_first: bool,
 }
 
@@ -172,9 +200,11 @@ impl ChangeReader {
                 Entry::End(_) => return Ok(None),
                 Entry::Clear(keyspace) => return Ok(Some(Step::Clear(keyspace))),
                 Entry::Key(key, None) => return Ok(Some(Step::Delete(key))),
-                Entry::Key(key, Some(_)) => (self.key, self.is_first) = (Some(key), true),
+                Entry::Key(key, Some(version)) => {
+                    (self.key, self.is_first) = (Some((key, version)), true)
+                }
                 Entry::Item([value, kind, field, expires, field_expires]) => {
-                    let Key { keyspace, bytes } = self
+                    let (Key { keyspace, bytes }, version) = self
                         .key
                         .clone()
                         .ok_or_else(|| Flaw::of(&self.reader.path, "a value has no key"))?;
@@ -184,7 +214,7 @@ impl ChangeReader {
                         record.map_err(|mistake| Flaw::of(&self.reader.path, mistake))?;
                     return Ok(Some(Step::Record {
                         keyspace,
-                        record,
+                        record: self.header.keep_create_revision(keyspace, version, record),
                         is_first: mem::take(&mut self.is_first),
                     }));
                 }

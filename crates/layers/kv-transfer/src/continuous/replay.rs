@@ -246,6 +246,19 @@ impl<'a, S: Handle> Replay<'a, S> {
                 loader.push(Step::Clear(id)).await?;
             }
         }
+        // An internal keyspace that is newer than the base cannot be dropped.
+        for name in SYSTEM_NAMES {
+            if used.contains(name)
+                && chain.header.keyspaces.iter().all(|space| space.name != name)
+                && let Ok(keyspace) = catalog::keyspaces(&self.cluster.store)
+                    .await?
+                    .catalog
+                    .named(name)
+                    .map(|it| it.id)
+            {
+                loader.clear(keyspace).await?;
+            }
+        }
         let mut last: Option<Key> = None;
         while let Some((key, record)) = chain.next_record()? {
             let is_first: bool = last.replace(key.clone()).as_ref() != Some(key);
@@ -347,7 +360,7 @@ impl<'a, S: Handle> Replay<'a, S> {
         self.save(|progress| {
             progress.until = progress.until.max(header.at);
             progress.owned.extend(spaces.values().map(|it| it.name.clone()));
-            progress.loaded.retain(|id, _| spaces.contains_key(id));
+            progress.loaded.retain(|id, name| spaces.get(id).is_some_and(|it| it.name == *name));
             progress.targets.retain(|name, _| progress.loaded.values().any(|it| it == name));
         })
         .await?;
