@@ -71,7 +71,7 @@ class Generator(random.Random):
         fields = {"key": self.key(), **self.flags(prev_kv=0.4, ignore_value=0.05, ignore_lease=0.05)}
         if "ignore_value" not in fields or self.chance(0.1):
             fields["value"] = self.choice(VALUES)
-        if self.chance(0.15):
+        if self.chance(0.25):
             fields["lease"] = self.choice(LEASES)
         return fields
 
@@ -149,8 +149,8 @@ class Generator(random.Random):
             (10, "Txn", self.guarded_write),
             (4, "Watch", self.watch),
             (0.7, "Compact", lambda: {"revision": self.any_revision(), "physical": self.chance(0.5)}),
-            (4, "LeaseGrant", lambda: lease | {"TTL": self.choice([3600, 7200, 86400, 9_000_000_001])}),
-            (1, "LeaseRevoke", lambda: lease),
+            (7, "LeaseGrant", lambda: lease | {"TTL": self.choice([3600, 7200, 86400, 9_000_000_001])}),
+            (2, "LeaseRevoke", lambda: lease),
             (1, "LeaseKeepAlive", lambda: lease),
             (3, "LeaseTimeToLive", lambda: lease | self.flags(keys=0.8)),
             (1, "LeaseLeases", lambda: {}),

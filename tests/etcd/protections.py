@@ -1,13 +1,15 @@
 """The etcd port has the protections of the other ports, enforces its limits, and survives stops and restores."""
 
 import json
+import os
 import re
+import sys
 from pathlib import Path
 
 import grpc
 
 from harness import PASSWORD, PATIENT, Cluster, equal, kill, run, run_checks, until, workspace
-from wire import PATIENCE, Fields, Grpc, Http, WatchStream, prefix, put, rejected
+from wire import PATIENCE, Fields, Grpc, Http, WatchStream, prefix, put, rejected, request
 
 DENIED = "PERMISSION_DENIED", "etcdserver: permission denied"
 NO_USER = "INVALID_ARGUMENT", "etcdserver: user name is empty"
@@ -121,6 +123,8 @@ def permissions(cluster: Cluster) -> None:
     for method, fields in forbidden:
         call = bob.begin(method, **fields)
         equal((method, fields, call.code().name, call.details()), (method, fields, *DENIED))
+    with rejected("FAILED_PRECONDITION", "etcdserver: lease already exists"):
+        bob.call("LeaseGrant", ID=lease, TTL=600)
     assert bob.begin("LeaseRevoke", ID=lease).exception(), "bob revoked the lease of root"
     listing = bob.begin("LeaseTimeToLive", ID=lease, keys=True)
     assert listing.exception() or not listing.result().keys
@@ -238,6 +242,29 @@ def slow_watcher(cluster: Cluster) -> None:
     client.call("DeleteRange", **prefix(b"slow/"))
 
 
+def many_keepalives(cluster: Cluster) -> None:
+    """Go's client renews all its leases on one stream, so renewing them one by one would let some expire."""
+    admin, client = Http(f"https://{cluster.hosts[0]}:7100", "root.user"), cluster.client()
+    leases: list[int] = []
+    while len(leases) < 600:
+        leases += [grant.result().ID for grant in [client.begin("LeaseGrant", TTL=3600) for _ in range(50)]]
+
+    def syncs() -> int:
+        [count] = re.findall(r"(?m)^kv_wal_fsync_duration_seconds_count\S* (\d+)", admin.send("GET", "/metrics").text)
+        return int(count)
+
+    def renew(ids: list[int]) -> None:
+        requests = (request("LeaseKeepAlive", {"ID": lease}) for lease in ids)
+        responses = client.stub("stream_stream", "LeaseKeepAlive")(requests, 3 * PATIENCE)
+        equal(sorted((response.ID, response.TTL) for response in responses), sorted((lease, 3600) for lease in ids))
+
+    before = syncs()
+    renew(leases)
+    used = syncs() - before
+    assert used < len(leases) / 2, f"{len(leases)} renewals took {used} syncs"
+    renew(leases * 15)
+
+
 def backup_and_restore(cluster: Cluster) -> None:
     client = cluster.client()
     for key in (b"saved/once", b"saved/twice", b"saved/twice", b"saved/\0\xff"):
@@ -285,8 +312,10 @@ def shutdown_and_quorum_loss(cluster: Cluster) -> None:
 
 
 if __name__ == "__main__":
+    slow = [many_keepalives] if os.environ.get("KV_TEST_SCALE") == "full" or sys.argv[1:] else []
     with workspace():
         run_checks(
             Cluster(3, tls=True, options=PATIENT), certificates, passwords_and_tokens, permissions, watch_permissions,
-            rate_limits, metrics, limits, unimplemented, slow_watcher, backup_and_restore, shutdown_and_quorum_loss,
+            rate_limits, metrics, limits, unimplemented, slow_watcher, backup_and_restore, *slow,
+            shutdown_and_quorum_loss,
         )
