@@ -62,7 +62,9 @@ fn model_write(model: &mut Model, shard: ShardId, index: u64, op: &WriteOp) -> W
     let version = Timestamp(index);
     let place = (shard, op.key().clone());
     match op {
-        WriteOp::Update { .. } => unreachable!("these keys hold plain strings"),
+        WriteOp::Update { .. } | WriteOp::Revise { .. } => {
+            unreachable!("these keys hold plain strings")
+        }
         WriteOp::Put { value, .. } => {
             model.insert(place, Found { version, value: value.clone() });
             WriteResult::Put { version }

@@ -127,7 +127,9 @@ impl State {
 
     fn write(&mut self, version: Timestamp, op: WriteOp) -> WriteResult {
         match op {
-            WriteOp::Update { .. } => unreachable!("these keys hold plain strings"),
+            WriteOp::Update { .. } | WriteOp::Revise { .. } => {
+                unreachable!("these keys hold plain strings")
+            }
             WriteOp::Put { key, value } => {
                 self.keys.insert(key, Found { version, value });
                 WriteResult::Put { version }
