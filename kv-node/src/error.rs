@@ -256,7 +256,7 @@ mod tests {
     fn what_is_in_use_has_a_remedy() {
         let source = io::ErrorKind::AddrInUse.into();
         let error = NodeError::Listen { address: "127.0.0.1:7101".into(), source };
-        assert!(error.words().contains("--base-port (for 'dev')"), "{}", error.words());
+        assert!(error.words().contains("--base-port for 'dev'"), "{}", error.words());
         let source = DoctorError::InUse(io::ErrorKind::ResourceBusy.into());
         let error = NodeError::Doctor { path: "data".into(), source };
         assert!(error.words().contains("Stop the node first"), "{}", error.words());

@@ -141,13 +141,16 @@ fn every_value_is_told_about_once() {
 
 #[test]
 fn rows_that_all_are_on_one_shard_fill_a_page_in_two_rounds() {
-    let mut store = Store::new();
-    (0..20_000).for_each(|at| store.put(format!("{{tag}}{at:05}"), 10));
-    let mut harness = Harness::for_reads(16);
-    let mut rng = Rng::fork(1, "page");
-    let page = page(&mut harness, &mut store, &mut rng, &KeyRange::prefix("{tag}"));
-    assert_eq!(page.rows.len(), PAGE_ROWS_MAX as usize, "the limit of the caller is narrowed");
-    assert_eq!(store.answer_count, 16 + 1);
+    // Only a whole tag tells that the other shards have nothing.
+    for (prefix, answer_count) in [("{tag", 16 + 1), ("{tag}", 1)] {
+        let mut store = Store::new();
+        (0..20_000).for_each(|at| store.put(format!("{{tag}}{at:05}"), 10));
+        let mut harness = Harness::for_reads(16);
+        let mut rng = Rng::fork(1, "page");
+        let page = page(&mut harness, &mut store, &mut rng, &KeyRange::prefix(prefix));
+        assert_eq!(page.rows.len(), PAGE_ROWS_MAX as usize, "the limit of the caller is narrowed");
+        assert_eq!(store.answer_count, answer_count);
+    }
 }
 
 #[test]
