@@ -46,6 +46,8 @@ struct Watch {
     /// By event type, true if the client has filtered it out.
     is_filtered: [bool; 2],
     wants_previous: Option<Arc<()>>,
+    /// The compacted revision at its start. The values before that one must not be readable.
+    compacted: i64,
     may_fragment: bool,
     /// The time of the next progress notification, if the client wants them.
     notify_at: Option<Instant>,
@@ -136,6 +138,8 @@ impl<S: Store + 'static, P: Peer> Stream<'_, S, P> {
         self.peer.send(WatchResponse { created: true, ..self.response(id, now) }).await?;
         if request.start_revision < compacted {
             self.cancel(id, compacted, String::new()).await?;
+        } else if let Some(watch) = self.watches.get_mut(&id) {
+            watch.compacted = compacted;
         }
         Ok(())
     }
@@ -171,6 +175,7 @@ impl<S: Store + 'static, P: Peer> Stream<'_, S, P> {
             is_filtered: [filter_type::NOPUT, filter_type::NODELETE]
                 .map(|it| request.filters.contains(&it)),
             wants_previous: request.prev_kv.then(|| Arc::clone(&self.hub.wants_previous)),
+            compacted: 0,
             may_fragment: request.fragment,
             notify_at: request.progress_notify.then(|| self.session.store.now() + NOTIFY_INTERVAL),
         };
@@ -250,6 +255,9 @@ impl<S: Store + 'static, P: Peer> Stream<'_, S, P> {
             Err(_) => return self.cancel(id, revision::of(self.target) + 1, String::new()).await,
         };
         events.retain(|event| !watch.is_filtered[event.kind as usize]);
+        for event in &mut events {
+            event.prev_kv.take_if(|_| event.kv.iter().any(|kv| kv.mod_revision == watch.compacted));
+        }
         if events.is_empty() && watch.notify_at.is_none_or(|at| self.session.store.now() < at) {
             return Ok(());
         } else if let Err(status) = self.session.authorize(Right::Read, &watch.span) {
