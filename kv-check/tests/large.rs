@@ -3,10 +3,10 @@
 //! Would go wrong without it: a pruning rule that stops working makes the checker slow or
 //! undecided, which no small history shows.
 
-use std::time::{Duration, Instant};
-
 use crate::support::{Rng, Workload, mutate, record};
-use kv_check::{EventKind, History, MicroOp, Model, Observed, Process, Report, Verdict, check};
+use kv_check::{
+    EventKind, History, MicroOp, Model, Observed, Options, Process, Verdict, check, check_with,
+};
 
 const CONTENDED: Workload = Workload {
     clients: 20,
@@ -25,12 +25,7 @@ const CONTENDED: Workload = Workload {
 fn holds(workload: &Workload, seeds: u64) {
     for seed in 0..seeds {
         let history = record(&mut Rng(seed), workload);
-        let start = Instant::now();
         assert_eq!(check(&history).verdict, Verdict::Holds, "seed {seed}");
-        let time = start.elapsed();
-        if std::env::var("KV_CHECK_TIMES").is_ok() {
-            println!("seed {seed}: {} events in {time:?}", history.events.len());
-        }
     }
 }
 
@@ -43,12 +38,7 @@ fn is_decided(workload: &Workload, seeds: u64, changes: usize) {
         for _ in 0..changes {
             mutate(&mut rng, &mut history);
         }
-        let start = Instant::now();
         let report = check(&history);
-        let time = start.elapsed();
-        if std::env::var("KV_CHECK_TIMES").is_ok() {
-            println!("seed {seed}: {:?} in {time:?}", report.verdict);
-        }
         assert_ne!(report.verdict, Verdict::Unknown, "seed {seed}");
         violated += u64::from(report.verdict == Verdict::Violated);
     }
@@ -110,25 +100,13 @@ fn get(value: Observed, version: Option<u64>) -> MicroOp {
     MicroOp::Get { key: "k".into(), value, version }
 }
 
-#[track_caller]
-fn timed(history: &History, limit: Duration) -> Report {
-    let start = Instant::now();
-    let report = check(history);
-    let time = start.elapsed();
-    if std::env::var("KV_CHECK_TIMES").is_ok() {
-        println!("{} events: {:?} in {time:?}", history.events.len(), report.verdict);
-    }
-    assert!(time < limit, "a check took {time:?}");
-    report
-}
-
 #[test]
 fn many_sequential_operations() {
-    // The limit is far above the usual times, so that only a broken search fails on a busy machine.
-    let limit = Duration::from_secs(20);
-    assert_eq!(timed(&mostly_sequential(300_000, None), limit).verdict, Verdict::Holds);
+    // The budget counts steps beyond one per operation, so it allows no search that grows with the history.
+    let options = Options { budget_steps: Some(1_000), ..Options::default() };
+    assert_eq!(check_with(&mostly_sequential(300_000, None), &options).verdict, Verdict::Holds);
     for (stale, why) in [("v49998", "a stale read"), ("v1", "an old read"), ("?", "no write")] {
-        let report = timed(&mostly_sequential(100_000, Some(stale)), limit);
+        let report = check_with(&mostly_sequential(100_000, Some(stale)), &options);
         assert_eq!(report.verdict, Verdict::Violated, "{why}");
         assert_eq!(report.violations[0].prefix, 105_000, "{why}: all but the last read");
         assert!(report.violations[0].is_first, "{why}");

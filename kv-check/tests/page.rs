@@ -1,11 +1,9 @@
 //! The page for a browser, looked at in one: Chromium without a window.
 //!
-//! Would go wrong without it: a page that is empty, or that a key with markup takes over. Needs
-//! Debian's package `chromium`, or a browser of that name in the path. Where `CI` is set that must
-//! be there; elsewhere, without it, only what needs no browser is tested, and the output says so.
+//! Would go wrong without it: a page that is empty, or that a key with markup takes over.
 
+use std::fs;
 use std::process::Command;
-use std::{env, fs, io};
 
 use crate::support::{Rng, Workload, record};
 use kv_check::{EventKind, Expect, Format, History, MicroOp, Model, Observed, Options, Process};
@@ -19,8 +17,7 @@ struct Seen {
     console: Vec<String>,
 }
 
-/// Nothing without a browser.
-fn look(page: &str) -> Option<Seen> {
+fn look(page: &str) -> Seen {
     let folder = tempfile::tempdir().unwrap();
     let file = folder.path().join("page.html");
     fs::write(&file, page).unwrap();
@@ -30,17 +27,10 @@ fn look(page: &str) -> Option<Seen> {
         .arg(format!("--user-data-dir={}", folder.path().join("profile").display()))
         .arg(format!("file://{}", file.display()))
         .output();
-    if let Err(error) = &result
-        && error.kind() == io::ErrorKind::NotFound
-        && env::var_os("CI").is_none()
-    {
-        eprintln!("not looked at: there is no Chromium, see 'apt-get install chromium'");
-        return None;
-    }
     let output = result.expect("a Chromium that runs, see 'apt-get install chromium'");
     let text = String::from_utf8_lossy(&output.stderr);
     let console = text.lines().filter(|line| line.contains("CONSOLE")).map(str::to_owned).collect();
-    Some(Seen { dom: String::from_utf8(output.stdout).unwrap(), console })
+    Seen { dom: String::from_utf8(output.stdout).unwrap(), console }
 }
 
 impl Seen {
@@ -99,13 +89,14 @@ fn violated() -> History {
 }
 
 #[test]
+#[ignore = "needs chromium"]
 fn a_violation_is_marked_and_foreign_text_stays_text() {
     let page = page(&violated());
     assert_eq!(page.matches("</script>").count(), 2, "of the data and of the script");
     // Points at the culprit, as a person would.
     let point = "<script>document.querySelector('.culprit').dispatchEvent(new Event('mouseenter'))\
                  </script>";
-    let Some(seen) = look(&(page.clone() + point)) else { return };
+    let seen = look(&(page.clone() + point));
     assert_eq!(seen.console, Vec::<String>::new());
     seen.has("<h1 id=\"verdict\" class=\"violated\">Linearizability is VIOLATED</h1>");
     seen.has("&lt;/script&gt;&lt;script&gt;throw 1&lt;/script&gt;");
@@ -117,11 +108,12 @@ fn a_violation_is_marked_and_foreign_text_stays_text() {
     assert_eq!((seen.count("fault"), seen.count("open")), (1, 1));
     seen.has("3 completed before it began, 1 began after it completed, 1 ran concurrently.");
     assert_eq!(seen.dom.matches("<tr").count(), 4, "a head and three rows");
-    let broken = look(&(page + "<script>throw new Error('seen')</script>")).unwrap();
+    let broken = look(&(page + "<script>throw new Error('seen')</script>"));
     assert!(broken.console.iter().any(|line| line.contains("seen")), "errors are noticed");
 }
 
 #[test]
+#[ignore = "needs chromium"]
 fn a_large_history_that_holds_is_drawn_in_part() {
     let workload = Workload {
         clients: 10,
@@ -136,10 +128,10 @@ fn a_large_history_that_holds_is_drawn_in_part() {
         slow: 50,
     };
     let page = page(&record(&mut Rng(1), &workload));
-    let Some(first) = look(&page) else { return };
+    let first = look(&page);
     assert!((1..400).contains(&first.count("bar ")), "rows that are empty at first are left out");
     let ask = "<script>document.getElementById('rows').click()</script>";
-    let seen = look(&(page + ask)).unwrap();
+    let seen = look(&(page + ask));
     assert_eq!(seen.console, Vec::<String>::new());
     seen.has("<h1 id=\"verdict\" class=\"holds\">Linearizability holds</h1>");
     seen.has("Showing 400 of 10000 operations");
@@ -147,6 +139,7 @@ fn a_large_history_that_holds_is_drawn_in_part() {
 }
 
 #[test]
+#[ignore = "needs chromium"]
 fn what_explains_a_violation_is_drawn_however_far_away() {
     let mut history = History::new(Model::Kv);
     let mut step = |request: MicroOp, result: MicroOp| {
@@ -164,13 +157,14 @@ fn what_explains_a_violation_is_drawn_however_far_away() {
         step(MicroOp::get("k"), get("b"));
     }
     step(MicroOp::get("k"), get("a"));
-    let Some(seen) = look(&page(&history)) else { return };
+    let seen = look(&page(&history));
     assert_eq!(seen.console, Vec::<String>::new());
     assert_eq!(seen.count("bar ok window"), seen.dom.matches("<tr").count() - 1);
     seen.has("put \"a\"");
 }
 
 #[test]
+#[ignore = "needs chromium"]
 fn objects_and_transactions_have_pages_too() {
     let queue = "[1] call enqueue(1)\n[1] return\n[2] call dequeue\n[3] call dequeue\n\
                  [2] return 2\n[3] return 1\n";
@@ -185,7 +179,7 @@ fn objects_and_transactions_have_pages_too() {
         (Format::Violin, queue, "Linearizability is VIOLATED", 0),
         (Format::JepsenEdn, lists, "strict-serializable is VIOLATED", 1),
     ] {
-        let Some(seen) = look(&page_of(format, text)) else { return };
+        let seen = look(&page_of(format, text));
         assert_eq!(seen.console, Vec::<String>::new());
         seen.has(headline);
         seen.has("class=\"bar ok window");

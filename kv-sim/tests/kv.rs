@@ -155,10 +155,8 @@ fn a_history_file_named_edn_stays_in_the_format_of_jepsen() {
 }
 
 #[test]
+#[cfg(not(feature = "mutants"))]
 fn mutants_need_their_build() {
-    if cfg!(feature = "mutants") {
-        return;
-    }
     let happy = scenario_path("happy");
     for arguments in [&["zoo"][..], &["zoo", "--list"], &["--mutant", "unconfirmed-read", &happy]] {
         let output = kv_sim(arguments).output().unwrap();

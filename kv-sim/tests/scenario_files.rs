@@ -19,7 +19,7 @@ fn files(directory: &Path, found: &mut Vec<PathBuf>) {
 }
 
 #[test]
-fn every_scenario_can_be_read_and_can_pass() {
+fn every_scenario_loads_and_can_be_valid() {
     let mut found = Vec::new();
     files(Path::new(concat!(env!("CARGO_MANIFEST_DIR"), "/../sim-scenarios")), &mut found);
     assert!(found.len() >= 6, "{found:?}");

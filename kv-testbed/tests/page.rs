@@ -1,8 +1,8 @@
-//! The picture, driven in Chromium without a window. Without one these tests pass, unless `CI` is set.
+//! The picture, driven in Chromium without a window.
 
+use std::fs;
 use std::process::Command;
 use std::sync::atomic::AtomicU64;
-use std::{env, fs, io};
 
 use kv_testbed::{Check, Failure, Options, RunConfig, Script, Source, Tracer, Transport, run_with};
 use serde_json::Value;
@@ -11,7 +11,7 @@ use crate::counter::{Counter, MARKUP, SECOND, experiment};
 use crate::timeline;
 
 /// Opens a page, runs a script in it, and returns what that has passed to `see`.
-fn drive(page: &[u8], script: &str) -> Option<Value> {
+fn drive(page: &[u8], script: &str) -> Value {
     let folder = tempfile::tempdir().unwrap();
     let file = folder.path().join("page.html");
     let driver: String = format!(
@@ -32,13 +32,7 @@ fn drive(page: &[u8], script: &str) -> Option<Value> {
         .arg(format!("--user-data-dir={}", folder.path().join("profile").display()))
         .arg(format!("file://{}", file.display()))
         .output();
-    if result.as_ref().is_err_and(|it| it.kind() == io::ErrorKind::NotFound)
-        && env::var_os("CI").is_none()
-    {
-        eprintln!("not looked at: there is no Chromium, see 'apt-get install chromium'");
-        return None;
-    }
-    let output = result.unwrap();
+    let output = result.expect("chromium is installed");
     let (dom, log) =
         (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
     assert_eq!(log.lines().find(|line| line.contains("CONSOLE")), None);
@@ -48,10 +42,11 @@ fn drive(page: &[u8], script: &str) -> Option<Value> {
         json.push(u8::from_str_radix(&piece[..2], 16).unwrap());
         json.extend(piece[2..].bytes());
     }
-    Some(serde_json::from_slice(&json).unwrap())
+    serde_json::from_slice(&json).unwrap()
 }
 
 #[test]
+#[ignore = "needs chromium"]
 fn the_page_opens_on_the_violation_and_can_be_zoomed_searched_and_asked() {
     let sends = |at: &str, place: u64| format!("{at} c1 {place}").parse().unwrap();
     let failure = (0..200).step_by(2).find_map(|place: u64| {
@@ -83,7 +78,7 @@ fn the_page_opens_on_the_violation_and_can_be_zoomed_searched_and_asked() {
         $('search').dispatchEvent(new Event('input'));
         $('search').dispatchEvent(new KeyboardEvent('keydown', { key: 'Enter' }));
         see('found', [text('found'), text('moment')]);";
-    let Some(seen) = drive(&page, script) else { return };
+    let seen = drive(&page, script);
     let text = |name: &str| seen[name].as_str().unwrap();
     assert_eq!(text("check"), "The check sevens failed");
     let (time, detail): (&str, &str) = text("detail").split_once(" s: ").unwrap();
@@ -125,6 +120,7 @@ fn long_page(seconds: u64) -> (Vec<u8>, u64) {
 }
 
 #[test]
+#[ignore = "needs chromium"]
 fn a_long_run_keeps_its_end_and_the_states_before_it() {
     let (page, events) = long_page(100);
     assert!(
@@ -132,12 +128,10 @@ fn a_long_run_keeps_its_end_and_the_states_before_it() {
         "{events} events in {} bytes",
         page.len()
     );
-    let Some(seen) = drive(
+    let seen = drive(
         &page,
         "choose(1, begin - 1); see('state', text('state')); see('about', text('about'))",
-    ) else {
-        return;
-    };
+    );
     assert!(seen["about"].as_str().unwrap().contains("The timeline starts at "), "{seen}");
     let digits = seen["state"]
         .as_str()
@@ -153,6 +147,7 @@ fn a_long_run_keeps_its_end_and_the_states_before_it() {
 
 /// The calls of a transaction follow each other within a step, and may reach into the liveness phase.
 #[test]
+#[ignore = "needs chromium"]
 fn a_history_that_fails_is_shown_at_its_work_and_with_all_of_it() {
     let mut setup = experiment();
     (setup.config.safety, setup.config.network.latency.min) = (SECOND, SECOND / 4);
@@ -168,12 +163,13 @@ fn a_history_that_fails_is_shown_at_its_work_and_with_all_of_it() {
     let mut page: Vec<u8> = Vec::new();
     recording.film.unwrap().write_page(&mut page, ("", ""), &[Check::fail("order", all)]).unwrap();
     let script: &str = "see('at', seconds(run.story.at)); see('story', text('story'))";
-    let Some(seen) = drive(&page, script) else { return };
+    let seen = drive(&page, script);
     assert_eq!(seen["at"], "1.900 s", "{seen}");
     assert!(seen["story"].as_str().unwrap().contains("c1 commits → "), "{seen}");
 }
 
 #[test]
+#[ignore = "needs chromium"]
 fn the_charts_show_curves_and_a_band_as_long_as_its_fault() {
     let fault = kv_testbed::TimelineFault::SlowCpu(100 * timeline::MS);
     let (_, outcome, observed) = timeline::run(None, &[timeline::step(0, 500, fault)]);
@@ -184,7 +180,7 @@ fn the_charts_show_curves_and_a_band_as_long_as_its_fault() {
         const percent = selector => Math.round(100 * find(selector).getBBox().width / find('.grid').getBBox().width);
         see('widths', ['.band', '.throughput', '.p99'].map(percent));
         see('label', find('.label text').textContent);";
-    let Some(seen) = drive(&page, script) else { return };
+    let seen = drive(&page, script);
     assert_eq!(seen["widths"], serde_json::json!([50, 100, 41]));
     assert_eq!(seen["label"], "slow-cpu: n1 (+100 ms per event)");
 }
