@@ -37,10 +37,22 @@ from_conda() {
     conda_into "$ONE_NODE_TOOLS" "$@"
 }
 
-from_pip() {
-    type -P "$1" >/dev/null && return
-    python3 -m venv "$ONE_NODE_TOOLS-python"
-    "$ONE_NODE_TOOLS-python/bin/pip" -q --disable-pip-version-check install "${@:2}"
+from_pip() { once "$ONE_NODE_TOOLS-python/$1" pip_into "$ONE_NODE_TOOLS-python" "${@:2}"; }
+
+# once STAMP COMMAND...: runs an installation unless the same command has already succeeded. A new version, or an
+# interrupted attempt, thus installs again.
+once() {
+    local stamp=$1.installed
+    shift
+    [[ $(cat "$stamp" 2>/dev/null) != "$*" ]] || return 0
+    rm -f "$stamp"
+    "$@"
+    echo "$*" >"$stamp"
+}
+
+pip_into() {
+    python3 -m venv "$1"
+    "$1/bin/pip" -q --disable-pip-version-check install "${@:2}"
 }
 
 conda_into() {
