@@ -3,7 +3,14 @@ on:
   push: {tags: ["v*"]}
 permissions: {}
 jobs:
+  tests:
+    uses: ./.github/workflows/test.yml # zizmor: ignore[self-repository] actionlint rejects the newer syntax.
+    permissions: {contents: read}
+  checks:
+    uses: ./.github/workflows/nightly.yml # zizmor: ignore[self-repository] actionlint rejects the newer syntax.
+    permissions: {contents: read}
   release:
+    needs: [tests, checks]
     runs-on: ubuntu-24.04
     timeout-minutes: 90
     environment: release

@@ -2,6 +2,7 @@ name: test
 on:
   push: {branches: [main]}
   pull_request:
+  workflow_call:
   workflow_dispatch:
     inputs:
       extent: {description: "quick, or empty for everything", default: ""}

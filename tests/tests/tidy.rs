@@ -5,6 +5,7 @@
 
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 
+mod ci;
 mod drivers;
 mod layers;
 mod workspace;
@@ -12,7 +13,9 @@ mod workspace;
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 
+use kv_tests::run::Run;
 use kv_tests::workspace_root;
 
 const FILE_LINES_MAX: usize = 1_000;
@@ -91,18 +94,84 @@ fn what_is_left_to_do_has_a_number() {
     check_rust_files(|_, text| lines(text, is_bad, "left to do, but without a number"));
 }
 
+/// The name by which `.ci/run` leaves a test to `.ci/release`.
+const RELEASE_ONLY: &str = "fn release_only_";
+
 #[test]
-fn no_test_is_switched_off() {
+fn every_ignored_test_says_why() {
     let attribute = concat!("#[ig", "nore");
     // The example has tests that fail on purpose, and `.ci/example` runs them.
-    let examples: PathBuf = workspace_root().join("examples");
+    let examples = workspace_root().join("examples");
     check_rust_files(|path, text| {
-        lines(
-            text,
-            |line| line.contains(attribute) && !path.starts_with(&examples),
-            "a test is switched off",
-        )
+        let mut complaints = vec![];
+        let lines: Vec<&str> = text.lines().map(str::trim).collect();
+        for (at, pair) in lines.windows(2).enumerate().filter(|_| !path.starts_with(&examples)) {
+            let reason = pair[0].strip_prefix(attribute);
+            let allowed: &[&str] = if pair[1].starts_with(RELEASE_ONLY) {
+                &[r#" = "runs in .ci/release"#]
+            } else if reason.is_some() {
+                &[r#" = "slow""#, r#" = "needs "#]
+            } else {
+                continue;
+            };
+            if !reason.is_some_and(|reason| allowed.iter().any(|start| reason.starts_with(start))) {
+                complaints.push(format!(":{}: write {attribute}{}", at + 1, allowed.join(" or ")));
+            }
+        }
+        complaints
     });
+}
+
+/// Tests that behave differently in CI tend to return early everywhere else, and then report "ok".
+#[test]
+fn no_test_asks_whether_it_runs_in_ci() {
+    let variable = concat!("(\"C", "I\")");
+    check_rust_files(|_, text| {
+        lines(text, |line| line.contains(variable), "ignore the test with a reason instead")
+    });
+}
+
+#[test]
+fn every_scenario_is_in_a_sweep() {
+    let root = workspace_root();
+    let listed = Run::new(Command::new(root.join(".ci/sweep"))).arg("list").succeeds().stdout;
+    let swept: BTreeSet<PathBuf> = listed.lines().map(|path| root.join(path)).collect();
+    let mut scenarios = files(&root.join("sim-scenarios"), "toml");
+    let fixtures = files(&root.join("tests/fixtures"), "toml");
+    let is_scenario = |path: &PathBuf| path.iter().any(|folder| folder == "scenarios");
+    scenarios.extend(fixtures.into_iter().filter(is_scenario));
+    assert!(scenarios.len() > 250, "the scenarios are found");
+    let missing: Vec<_> = scenarios.iter().filter(|path| !swept.contains(*path)).collect();
+    assert!(missing.is_empty(), "add these to .ci/sweeps.txt: {missing:#?}");
+}
+
+/// Cargo finds Rust tests by itself, but a script runs only if one of the two entry points names it.
+#[test]
+fn every_script_that_tests_an_example_is_run() {
+    let root = workspace_root();
+    let read = |path: &str| fs::read_to_string(root.join(path)).unwrap();
+    let entry_points = read(".ci/run") + &read(".ci/release");
+    let deploy_parts: BTreeSet<&str> = entry_points
+        .lines()
+        .filter_map(|line| line.split_once("deploy/test "))
+        .flat_map(|(_, parts)| parts.split(' '))
+        .collect();
+    let mut count = 0;
+    for page in files(&root, "md") {
+        for rest in fs::read_to_string(&page).unwrap().split("<!-- tested by ").skip(1) {
+            let test = rest.split(' ').next().unwrap();
+            let is_run = match test.strip_prefix("deploy/tests/") {
+                Some(part) => deploy_parts.contains(part),
+                None if test.starts_with("tests/clients/") => {
+                    entry_points.contains("tests/clients/run")
+                }
+                None => test.ends_with(".rs") || entry_points.contains(test),
+            };
+            assert!(is_run, "{}: neither .ci/run nor .ci/release runs {test}", page.display());
+            count += 1;
+        }
+    }
+    assert!(count > 20, "the examples are found");
 }
 
 #[test]

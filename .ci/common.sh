@@ -1,0 +1,61 @@
+# What the steps of .ci/run and .ci/release share.
+# shellcheck shell=bash
+
+# Debian packages and servers that the ignored tests and the client suites need.
+install_tools() {
+    local as_root=() npm=()
+    [[ $EUID == 0 ]] || as_root=(sudo)
+    type -P npm >/dev/null || npm=(npm) # Debian's conflicts with a Node.js from elsewhere, which brings its own.
+    if ! type -P chromium curl faketime ip make nft npm openssl prometheus promtool ps redis-server rsync sqlite3 \
+        strace valgrind >/dev/null || ! python3 -c 'import ensurepip'; then
+        "${as_root[@]}" apt-get -qq update
+        "${as_root[@]}" env DEBIAN_FRONTEND=noninteractive apt-get -qq install --no-install-recommends \
+            chromium curl faketime iproute2 make nftables openssl procps prometheus python3-venv redis-server sqlite3 \
+            rsync strace valgrind "${npm[@]}" >/dev/null
+    fi
+    .ci/servers
+}
+
+build_programs() { cargo build --locked --workspace --bins; }
+
+# The optimized simulator with mutants.
+build_simulator() { .ci/costs --build; }
+
+# Builds the binaries of these releases from the Git history, unless the cache has them.
+build_releases() {
+    [[ $(git rev-parse --is-shallow-repository) == false ]] || git fetch --quiet --unshallow
+    cargo run --locked -p kv-tests --example build-release -- "$@"
+}
+
+# Runs the tests that these arguments of the test harness select, and records the wall and CPU time of each.
+timed_tests() {
+    local times=$KV_CI_RESULTS/$1.tsv status=0
+    shift
+    install_tools
+    build_programs
+    : >"$times"
+    KV_TEST_TIMES=$times KV_TEST_PROGRAMS=$PWD/target/debug \
+        cargo test --locked --workspace --tests --no-fail-fast --config "target.'cfg(all())'.runner = ['$PWD/.ci/each-test']" \
+        -- "$@" || status=$?
+    [[ -s $times ]] || { echo "no test matches: $*" && return 1; }
+    sort --numeric-sort --reverse --output="$times" "$times"
+    echo "The slowest tests (wall s, CPU s), from $times:"
+    head "$times"
+    return "$status"
+}
+
+# A seed must give the same run in the dev build, which uses madsim, and in the optimized build, which does not, like
+# one from `cargo install`. Only the latter contains the mutants, which must change nothing while none is enabled.
+compare_hashes() {
+    local build hashes=()
+    build_programs
+    build_simulator
+    for build in debug release; do
+        hashes+=("$("target/$build/kv-sim" sweep --seeds "0..$#" "$@" --json | grep -o '"trace_hash":"[0-9a-f]*"')")
+    done
+    [[ -n ${hashes[0]} && ${hashes[0]} == "${hashes[1]}" ]] || {
+        printf 'debug:\n%s\nrelease:\n%s\n' "${hashes[@]}"
+        return 1
+    }
+    echo "$# scenarios have the same trace hash in both builds"
+}
