@@ -7,10 +7,9 @@ use std::sync::OnceLock;
 
 use crate::workspace_root;
 
-/// The program `kv-node`. Its clusters begin at level 0, like those of the releases, until a test raises them.
+/// The program `kv-node`.
 pub fn kv_node() -> Command {
     let mut command = program("kv-node");
-    command.env("KV_NODE_LEVEL", "0");
     // Ports are not reused, so no former peer can call.
     command.env("KV_NODE_BOOTSTRAP_WAIT_MS", "0");
     command
@@ -20,6 +19,14 @@ pub fn kv_node() -> Command {
 pub fn kv() -> Command {
     let mut command = program("kv");
     command.env_remove("KV_ENDPOINTS").env("XDG_CONFIG_HOME", "/nonexistent");
+    command
+}
+
+/// A Bash script that stops at its first error, with the programs under test on its `PATH`.
+pub fn shell(script: &str) -> Command {
+    let path = format!("{}:{}", directory().display(), std::env::var("PATH").unwrap_or_default());
+    let mut command = Command::new("bash");
+    command.args(["-ec", script]).env("PATH", path);
     command
 }
 

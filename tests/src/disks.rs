@@ -2,8 +2,7 @@
 //!
 //! Each node has a small file system of its own, in memory, which a file fills. They are mounted
 //! where nobody but the test sees them, and go with it. That needs root, `unshare`, `nsenter` and
-//! `mount` (Debian: util-linux, mount). Where that is missing the test is left out, but not if `CI`
-//! is set.
+//! `mount` (Debian: util-linux, mount).
 
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 
@@ -13,6 +12,8 @@ use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 
 use tempfile::TempDir;
+
+use crate::process::wrapped;
 
 /// Room for a log of a few segments, and for as much as must be free before a disk counts as one
 /// that has room again.
@@ -24,7 +25,7 @@ const DISK_MIB: u32 = 320;
 pub struct Disks {
     holder: Child,
     /// The directory above the disks, which itself lies on none of them.
-    pub dir: TempDir,
+    dir: TempDir,
 }
 
 /// Mounts a file system on each of its arguments but the first, which is its size, and holds them.
@@ -33,28 +34,19 @@ const HOLD: &str = "size=$1; shift
     echo mounted; exec cat";
 
 impl Disks {
-    /// So many empty disks; none where they cannot be made.
-    pub fn mount(count: usize) -> Option<Self> {
+    /// So many empty disks.
+    pub fn mount(count: usize) -> Self {
         let dir = tempfile::tempdir().unwrap();
         let places = (0..count).map(|at| dir.path().join(format!("disk-{at}")));
         let mut command = Command::new("unshare");
         command.args(["--mount", "--propagation", "private", "sh", "-c", HOLD, "sh"]);
         command.arg(format!("{DISK_MIB}m")).args(places);
-        let holder = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn();
-        let told = holder.ok().and_then(|mut holder| {
-            let mut line = String::new();
-            BufReader::new(holder.stdout.take()?).read_line(&mut line).ok()?;
-            Some((holder, line))
-        });
-        match told {
-            Some((holder, line)) if line == "mounted\n" => Some(Self { holder, dir }),
-            _ => {
-                let needs = "this test needs root, unshare, nsenter and mount";
-                assert!(std::env::var_os("CI").is_none(), "{needs}");
-                eprintln!("skipped: {needs}");
-                None
-            }
-        }
+        let mut holder = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
+        let mut line = String::new();
+        BufReader::new(holder.stdout.take().unwrap()).read_line(&mut line).unwrap();
+        let disks = Self { holder, dir };
+        assert_eq!(line, "mounted\n", "this test needs root, unshare, nsenter and mount");
+        disks
     }
 
     /// The place of a disk, for commands that see it.
@@ -66,8 +58,7 @@ impl Disks {
     pub fn command(&self, command: &Command) -> Command {
         let mut there = Command::new("nsenter");
         there.args(["--target", &self.holder.id().to_string(), "--mount", "--"]);
-        there.arg(command.get_program()).args(command.get_args());
-        there
+        wrapped(there, command)
     }
 
     /// The file that fills a disk, as seen from here.

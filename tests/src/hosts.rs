@@ -19,6 +19,8 @@ use std::thread;
 
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 
+use crate::process::wrapped;
+
 /// What the names of namespaces begin with; the number of the test process follows.
 const PREFIX: &str = "kv-test";
 /// Where iproute2 keeps namespaces that have a name.
@@ -34,21 +36,14 @@ pub struct Hosts {
 }
 
 impl Hosts {
-    /// Hosts numbered from 0, all of which reach each other. None if this machine lets nobody make
-    /// them, which is told; where `CI` is set that must not be.
-    ///
-    /// # Panics
-    /// If hosts cannot be made and `CI` is set.
-    pub fn start(count: usize) -> Option<Self> {
+    /// Hosts numbered from 0, all of which reach each other.
+    pub fn start(count: usize) -> Self {
         static NEXT: AtomicU32 = AtomicU32::new(0);
         remove_abandoned();
         let number = NEXT.fetch_add(1, Ordering::Relaxed);
         let hosts = Self { name: format!("{PREFIX}-{}-{number}", std::process::id()), count };
-        let Err(reason) = hosts.make() else { return Some(hosts) };
-        let needs = format!("this test needs root, ip and nft: {reason}");
-        assert!(std::env::var_os("CI").is_none(), "{needs}");
-        eprintln!("skipped: {needs}");
-        None
+        hosts.make().expect("this test needs root, ip and nft");
+        hosts
     }
 
     fn make(&self) -> Result<(), String> {
@@ -89,14 +84,7 @@ impl Hosts {
     pub fn command(&self, host: usize, command: &Command) -> Command {
         let mut there = Command::new("ip");
         there.args(["netns", "exec", &self.namespace(host)]);
-        there.arg(command.get_program()).args(command.get_args());
-        for (key, value) in command.get_envs() {
-            match value {
-                Some(value) => there.env(key, value),
-                None => there.env_remove(key),
-            };
-        }
-        there
+        wrapped(there, command)
     }
 
     /// Does something on a host: sockets that are made meanwhile are the host's, and so are those

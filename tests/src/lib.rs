@@ -9,7 +9,6 @@
 pub mod build;
 pub mod cluster;
 pub mod disks;
-pub mod doors;
 pub mod hosts;
 pub mod http;
 pub mod ports;
@@ -17,9 +16,10 @@ pub mod process;
 pub mod proxy;
 pub mod raw;
 pub mod recorder;
+pub mod redis;
 pub mod release;
+pub mod run;
 pub mod s3;
-pub mod single;
 pub mod wait;
 
 use std::collections::BTreeMap;
@@ -33,6 +33,23 @@ use std::path::{Path, PathBuf};
 pub fn workspace_root() -> PathBuf {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).parent();
     root.expect("the package is a folder of the workspace").to_owned()
+}
+
+/// Fails the test unless `program` is installed. For a test that would otherwise report a missing tool obscurely, or
+/// only after a timeout.
+#[track_caller]
+pub fn require(program: &str) {
+    let path = std::env::var_os("PATH").unwrap_or_default();
+    let is_installed = std::env::split_paths(&path).any(|folder| folder.join(program).exists());
+    assert!(is_installed, "this test needs {program}; CONTRIBUTING.md says how to install it");
+}
+
+/// A program of a package that `.ci/servers` installs. Fails the test if it is missing.
+#[track_caller]
+pub fn server(package: &str, program: &str) -> PathBuf {
+    let path = workspace_root().join("target/servers").join(package).join("bin").join(program);
+    assert!(path.exists(), "this test needs {}; run .ci/servers", path.display());
+    path
 }
 
 /// How much a long test does.

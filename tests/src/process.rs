@@ -24,8 +24,10 @@ impl Process {
     /// If it cannot be started.
     pub fn start(mut command: Command, log: &Path) -> Self {
         let file = File::options().create(true).append(true).open(log).expect("the log opens");
-        let child = command.stderr(file).stdin(Stdio::null()).spawn().expect("the process starts");
-        Self { child, log: log.to_owned() }
+        match command.stderr(file).stdin(Stdio::null()).spawn() {
+            Ok(child) => Self { child, log: log.to_owned() },
+            Err(error) => panic!("cannot start {:?}: {error}", command.get_program()),
+        }
     }
 
     /// The same, with the standard output in the log as well.
@@ -69,10 +71,34 @@ impl Process {
         })
     }
 
+    /// A memory figure of `/proc/PID/status` in KiB, such as `RssAnon`, or the peak `VmHWM`.
+    pub fn memory_kib(&self, field: &str) -> u64 {
+        let path = format!("/proc/{}/status", self.child.id());
+        let status = std::fs::read_to_string(path).expect("the process is running");
+        let value = status.lines().find_map(|line| line.strip_prefix(field)?.strip_prefix(':'));
+        let number = value.and_then(|value| value.split_whitespace().next()?.parse().ok());
+        number.expect("the kernel reports this field")
+    }
+
     /// What it has written to standard error.
     pub fn log(&self) -> String {
         std::fs::read_to_string(&self.log).unwrap_or_default()
     }
+}
+
+/// Makes `wrapper`, such as `strace`, run `command` with its arguments, environment and working directory.
+pub fn wrapped(mut wrapper: Command, command: &Command) -> Command {
+    wrapper.arg(command.get_program()).args(command.get_args());
+    for (name, value) in command.get_envs() {
+        match value {
+            Some(value) => wrapper.env(name, value),
+            None => wrapper.env_remove(name),
+        };
+    }
+    if let Some(directory) = command.get_current_dir() {
+        wrapper.current_dir(directory);
+    }
+    wrapper
 }
 
 impl Drop for Process {

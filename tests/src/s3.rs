@@ -1,14 +1,13 @@
 //! A real S3 server on loopback: SeaweedFS, which `.ci/servers` installs.
 
 use std::fs;
-use std::path::PathBuf;
 use std::process::Command;
 
 use serde_json::json;
 use tempfile::TempDir;
 
 use crate::process::Process;
-use crate::{ports, wait, workspace_root};
+use crate::{ports, server, wait};
 
 const KEY_ID: &str = "test-key-id";
 /// The secret key, which must appear in no log.
@@ -24,17 +23,9 @@ pub struct S3 {
 }
 
 impl S3 {
-    /// Starts it; none if it is not installed.
-    ///
-    /// # Panics
-    /// If it does not start, or is missing in CI.
-    pub fn start() -> Option<Self> {
-        let program: PathBuf = workspace_root().join("target/servers/seaweedfs/bin/weed");
-        if !program.exists() {
-            assert!(std::env::var_os("CI").is_none(), "SeaweedFS is not installed");
-            eprintln!("skipped: SeaweedFS is not installed; run .ci/servers");
-            return None;
-        }
+    /// Starts the server.
+    pub fn start() -> Self {
+        let program = server("seaweedfs", "weed");
         let (directory, ports) = (tempfile::tempdir().expect("a directory"), ports::free(8));
         let keys = json!([{ "accessKey": KEY_ID, "secretKey": SECRET }]);
         let config = json!({ "identities": [{ "name": "test", "credentials": keys, "actions": ["Admin"] }] });
@@ -60,7 +51,7 @@ impl S3 {
         let process: Process = Process::start(command, &directory.path().join("log"));
         let server = Self { _process: process, _directory: directory, port: ports[0] };
         wait::until("the bucket is created", || server.request("PUT", "backups"));
-        Some(server)
+        server
     }
 
     /// The body of a successful response to curl.

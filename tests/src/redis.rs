@@ -1,4 +1,4 @@
-//! A cluster with ports for Redis and HTTP, a `redis-server`, and a connection to either.
+//! A real `redis-server`, and a connection to it or to the Redis API of a node.
 
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
@@ -8,80 +8,8 @@ use std::time::Duration;
 
 use kv_gate::Reply;
 
-use crate::cluster::Cluster;
 use crate::process::Process;
-use crate::{ports, wait};
-
-/// A raised cluster whose nodes all have both ports.
-#[derive(Debug)]
-pub struct Doors {
-    /// The cluster.
-    pub cluster: Cluster,
-    /// The ports for Redis.
-    pub redis: Vec<u16>,
-    /// The ports for HTTP.
-    pub http: Vec<u16>,
-    /// The admin ports.
-    pub admin: Vec<u16>,
-}
-
-impl Doors {
-    /// Starts so many nodes.
-    ///
-    /// # Panics
-    /// If anything goes wrong.
-    pub fn start(count: u16) -> Self {
-        let mut doors = Self::prepare(count);
-        (0..usize::from(count)).for_each(|at| doors.restart(at));
-        doors.cluster.wait_until_ready();
-        let output = doors.cluster.kv(&["cluster", "upgrade"], "");
-        assert!(output.status.success(), "{output:?}");
-        doors
-    }
-
-    /// So many nodes, none of which runs yet.
-    pub fn prepare(count: u16) -> Self {
-        let [redis, http, admin] = [count; 3].map(ports::free);
-        Self { cluster: Cluster::prepare(count), redis, http, admin }
-    }
-
-    /// Starts the node at place `at`.
-    pub fn restart(&mut self, at: usize) {
-        self.cluster.start_with(at, self.command(at));
-    }
-
-    /// What starts it.
-    pub fn command(&self, at: usize) -> Command {
-        let mut command = self.cluster.command(at);
-        command.args([
-            "--redis",
-            &format!("127.0.0.1:{}", self.redis[at]),
-            "--http-host",
-            "kv.example",
-        ]);
-        command.args(["--http", &format!("127.0.0.1:{}", self.http[at])]);
-        command.args(["--admin", &format!("127.0.0.1:{}", self.admin[at])]);
-        command
-    }
-
-    /// A connection to the port for Redis of the node at place `at`.
-    pub fn connect(&self, at: usize) -> Connection {
-        Connection::to(self.redis[at])
-    }
-
-    /// The resident memory of the node at place `at`, in KiB.
-    ///
-    /// # Panics
-    /// If it is not running.
-    pub fn resident_kib(&mut self, at: usize) -> u64 {
-        let status =
-            std::fs::read_to_string(format!("/proc/{}/status", self.cluster.node(at).child().id()));
-        let kib = |status: String| {
-            status.split("RssAnon:").nth(1)?.split_whitespace().next()?.parse().ok()
-        };
-        status.ok().and_then(kib).expect("the node runs")
-    }
-}
+use crate::{ports, server, wait};
 
 /// A `redis-server` without a disk.
 #[derive(Debug)]
@@ -93,39 +21,24 @@ pub struct Redis {
 }
 
 impl Redis {
-    /// None if the program is not installed. It loads `dump.rdb` if that is beside its log.
-    ///
-    /// # Panics
-    /// In that case in continuous integration.
-    pub fn start(log: &Path) -> Option<Self> {
+    /// Starts the system's `redis-server`. It loads `dump.rdb` if that is beside its log.
+    pub fn start(log: &Path) -> Self {
         Self::start_with(log, &[])
     }
 
     /// Like [`Redis::start`], with more command-line options.
-    ///
-    /// # Panics
-    /// As [`Redis::start`].
-    pub fn start_with(log: &Path, options: &[&str]) -> Option<Self> {
+    pub fn start_with(log: &Path, options: &[&str]) -> Self {
         Self::start_program("redis-server".into(), log, options)
     }
 
     /// Starts a current `redis-server` or `valkey-server`, which `.ci/servers` installs.
-    pub fn start_current(name: &str, log: &Path) -> Option<Self> {
-        Self::start_program(
-            crate::workspace_root().join(format!("target/servers/{name}/bin/{name}")),
-            log,
-            &[],
-        )
+    pub fn start_current(name: &str, log: &Path) -> Self {
+        Self::start_program(server(name, name), log, &[])
     }
 
-    fn start_program(program: PathBuf, log: &Path, options: &[&str]) -> Option<Self> {
-        if Command::new(&program).arg("--version").output().is_err() {
-            assert!(std::env::var_os("CI").is_none(), "{} is not installed", program.display());
-            eprintln!("skipped: {} is not installed", program.display());
-            return None;
-        }
-        let port: u16 = ports::free(1)[0];
-        Some(Self { process: Self::spawn(&program, port, log, options), program, port })
+    fn start_program(program: PathBuf, log: &Path, options: &[&str]) -> Self {
+        let port = ports::free(1)[0];
+        Self { process: Self::spawn(&program, port, log, options), program, port }
     }
 
     /// Kills the server, and starts one with the default options on the same port.
