@@ -11,6 +11,7 @@
 
 use std::fs::File;
 use std::io::Write as _;
+use std::net::{Ipv4Addr, SocketAddrV4};
 use std::os::fd::AsFd as _;
 use std::path::Path;
 use std::process::{Command, Stdio};
@@ -27,6 +28,17 @@ const PREFIX: &str = "kv-test";
 const NAMESPACES: &str = "/run/netns";
 /// Takes all cuts away. Only a table that is there can be deleted.
 const NO_CUTS: &str = "add table bridge cuts\ndelete table bridge cuts\n";
+
+/// A TCP socket of a host.
+#[derive(Clone, Copy, Debug)]
+pub struct Socket {
+    /// Its own address.
+    pub local: SocketAddrV4,
+    /// The address of the other side.
+    pub remote: SocketAddrV4,
+    /// Whether the handshake is complete and neither side has closed.
+    pub is_established: bool,
+}
 
 /// Some hosts and the switch between them.
 #[derive(Debug)]
@@ -120,11 +132,30 @@ impl Hosts {
         let rules = both_ways
             .map(|(from, to)| format!("iifname \"{}\" oifname \"{}\" drop\n", port(from), port(to)))
             .collect::<String>();
-        let chain = format!(
-            "table bridge cuts {{ chain forward {{\n\
-             type filter hook forward priority 0; policy accept;\n{rules}}}\n}}\n"
-        );
-        self.change_cuts(&chain).expect("the network can be cut");
+        self.change_cuts(&filter("cuts", &rules)).expect("the network can be cut");
+    }
+
+    /// The TCP sockets of a host, in any state.
+    pub fn sockets(&self, host: usize) -> Vec<Socket> {
+        let table = self.on(host, || std::fs::read_to_string("/proc/thread-self/net/tcp"));
+        let table = table.expect("the kernel lists its sockets");
+        table.lines().skip(1).map(|line| parse_socket(line).expect(line)).collect()
+    }
+
+    /// Drops for good all packets of the TCP connections that now exist, or are being opened, between any of `some`
+    /// and any of `others`. [`Hosts::heal`] does not bring them back, but new connections are not affected.
+    pub fn sever(&self, some: &[usize], others: &[usize]) {
+        let mut rules = String::new();
+        for (near, far) in [(some, others), (others, some)] {
+            let far: Vec<_> = far.iter().map(|host| self.address(*host)).collect();
+            let sockets = near.iter().flat_map(|host| self.sockets(*host));
+            for socket in sockets.filter(|socket| far.contains(&socket.remote.ip().to_string())) {
+                let (ip, port) = (socket.local.ip(), socket.local.port());
+                let remote_port = socket.remote.port();
+                rules += &format!("ip saddr {ip} tcp sport {port} tcp dport {remote_port} drop\n");
+            }
+        }
+        self.change_cuts(&filter("severed", &rules)).expect("connections can be severed");
     }
 
     /// Lets everything through again.
@@ -155,6 +186,28 @@ impl Drop for Hosts {
             let _ = run("ip", &["netns", "delete", &name], "");
         }
     }
+}
+
+/// The nftables script that adds `rules` to a table of the switch.
+fn filter(table: &str, rules: &str) -> String {
+    format!(
+        "table bridge {table} {{ chain forward {{\n\
+         type filter hook forward priority 0; policy accept;\n{rules}}}\n}}\n"
+    )
+}
+
+/// Parses a line of `/proc/net/tcp`.
+fn parse_socket(line: &str) -> Option<Socket> {
+    const ESTABLISHED: &str = "01";
+    let address = |field: &str| {
+        let (ip, port) = field.split_once(':')?;
+        let ip = Ipv4Addr::from(u32::from_str_radix(ip, 16).ok()?.to_ne_bytes());
+        Some(SocketAddrV4::new(ip, u16::from_str_radix(port, 16).ok()?))
+    };
+    let mut fields = line.split_whitespace().skip(1);
+    let local = address(fields.next()?)?;
+    let remote = address(fields.next()?)?;
+    Some(Socket { local, remote, is_established: fields.next()? == ESTABLISHED })
 }
 
 /// The switch's end of the cable to a host.

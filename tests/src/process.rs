@@ -4,6 +4,8 @@ use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
 
+use rustix::process::{Pid, Signal, kill_process};
+
 use crate::wait;
 
 /// A process whose standard error goes to a file. Killed when dropped; if the test is failing, the
@@ -55,10 +57,39 @@ impl Process {
     /// # Panics
     /// If it does not end.
     pub fn signal(&mut self, name: &str) -> ExitStatus {
-        let sent =
-            Command::new("kill").args([&format!("-{name}"), &self.child.id().to_string()]).status();
-        assert!(sent.is_ok_and(|status| status.success()), "the signal is sent");
+        self.send_signal(name);
         self.wait()
+    }
+
+    /// Sends it a signal by name, such as `TERM`.
+    pub fn send_signal(&self, name: &str) {
+        let signal = match name {
+            "HUP" => Signal::HUP,
+            "INT" => Signal::INT,
+            "QUIT" => Signal::QUIT,
+            "KILL" => Signal::KILL,
+            "TERM" => Signal::TERM,
+            "STOP" => Signal::STOP,
+            "CONT" => Signal::CONT,
+            "TSTP" => Signal::TSTP,
+            "USR1" => Signal::USR1,
+            "USR2" => Signal::USR2,
+            other => panic!("unknown signal {other}"),
+        };
+        kill_process(Pid::from_child(&self.child), signal).expect("the signal is sent");
+    }
+
+    /// Stops it with SIGSTOP until it gets SIGCONT. Its connections stay open, but nothing answers on them.
+    pub fn pause(&self) {
+        self.send_signal("STOP");
+        let is_stopped = |thread: std::fs::DirEntry| {
+            let status = std::fs::read_to_string(thread.path().join("status"));
+            status.is_ok_and(|status| status.contains("State:\tT"))
+        };
+        wait::until("all threads of a process to stop", || {
+            let threads = std::fs::read_dir(format!("/proc/{}/task", self.child.id())).ok()?;
+            threads.flatten().all(is_stopped).then_some(())
+        });
     }
 
     /// Waits for its end.
@@ -99,6 +130,20 @@ pub fn wrapped(mut wrapper: Command, command: &Command) -> Command {
         wrapper.current_dir(directory);
     }
     wrapper
+}
+
+/// Makes a shell run `setup`, such as `ulimit -n 64`, and then replace itself with `command`.
+pub fn after(setup: &str, command: &Command) -> Command {
+    let mut shell = Command::new("sh");
+    shell.args(["-c", &format!("{setup} && exec \"$@\""), "sh"]);
+    wrapped(shell, command)
+}
+
+/// Runs `mount` with `arguments`, and then `command`, in a mount namespace of their own. Needs root.
+pub fn with_mount(arguments: &str, command: &Command) -> Command {
+    let mut unshare = Command::new("unshare");
+    unshare.arg("--mount");
+    wrapped(unshare, &after(&format!("mount {arguments}"), command))
 }
 
 impl Drop for Process {

@@ -2,15 +2,12 @@
 
 use std::io::{ErrorKind, Read as _, Write as _};
 use std::net::{Shutdown, TcpStream};
-use std::time::Duration;
 
 use kv_core::wire::{
     self, ClientReply, ClientRequest, Frame, FrameReader, Hello, HelloReply, RequestFrame,
 };
 
-/// How long the other side may take for anything; above every deadline of a node that a test waits
-/// for.
-const TIMEOUT: Duration = Duration::from_secs(20);
+use crate::wait::PATIENCE;
 
 /// A connection.
 #[derive(Debug)]
@@ -31,8 +28,8 @@ impl Raw {
     /// If nobody listens.
     pub fn connect(address: &str) -> Self {
         let stream = TcpStream::connect(address).expect("somebody listens");
-        stream.set_read_timeout(Some(TIMEOUT)).expect("a timeout can be set");
-        stream.set_write_timeout(Some(TIMEOUT)).expect("a timeout can be set");
+        stream.set_read_timeout(Some(PATIENCE)).expect("a timeout can be set");
+        stream.set_write_timeout(Some(PATIENCE)).expect("a timeout can be set");
         Self { stream, frames: FrameReader::new() }
     }
 

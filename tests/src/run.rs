@@ -117,6 +117,18 @@ impl Printed {
         self
     }
 
+    /// Asserts the whole standard output.
+    #[track_caller]
+    pub fn prints(self, stdout: &str) -> Self {
+        assert_eq!(self.stdout, stdout, "{}", self.stderr);
+        self
+    }
+
+    /// Each line of the standard output as JSON.
+    pub fn json_lines(&self) -> Vec<Json> {
+        self.stdout.lines().map(|line| serde_json::from_str(line).expect(line)).collect()
+    }
+
     /// The standard output as JSON.
     #[track_caller]
     pub fn json(&self) -> Json {

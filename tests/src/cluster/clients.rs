@@ -9,8 +9,10 @@ use kv_core::level::Level;
 use kv_core::node::{ShardStatus, Status};
 use kv_core::op::Value;
 use kv_core::raft::Role;
+use kv_core::wire::Hello;
 
 use super::Cluster;
+use crate::raw::Raw;
 use crate::redis::Connection;
 use crate::run::Run;
 use crate::{build, wait};
@@ -54,6 +56,11 @@ impl Cluster {
     /// A connection to the Redis API of a node on loopback.
     pub fn redis(&self, at: usize) -> Connection {
         Connection::to(self.ports[at].redis)
+    }
+
+    /// A connection to the native port of a node on loopback, which has accepted `hello`.
+    pub fn welcomed(&self, at: usize, hello: Hello) -> Raw {
+        Raw::welcomed(&self.address(at), hello)
     }
 
     /// `kv` with the whitespace-separated arguments of `line`, for all nodes and in the cluster's directory.
@@ -116,6 +123,15 @@ impl Cluster {
                 self.has_level(level).then_some(())
             });
         }
+    }
+
+    /// Waits until the cluster has `member_count` members and no shard is moving.
+    #[track_caller]
+    pub fn wait_until_settled(&self, member_count: usize) {
+        wait::until(&format!("{member_count} members and the end of all moves"), || {
+            let map = self.client().map().ok()?.map;
+            (map.members.len() == member_count && !map.is_moving()).then_some(())
+        });
     }
 
     fn has_level(&self, level: Level) -> bool {

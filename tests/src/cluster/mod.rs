@@ -12,6 +12,7 @@ use std::path::PathBuf;
 
 use kv_client::blocking::Client;
 use rustix::fs::statvfs;
+use rustix::process::{Resource, getrlimit, setrlimit};
 use tempfile::TempDir;
 
 pub use self::builder::Builder;
@@ -81,6 +82,7 @@ impl Cluster {
     }
 
     fn new(settings: Builder) -> Self {
+        raise_open_file_limit();
         let count = settings.node_count;
         let mut cluster = Self {
             kv_env: BTreeMap::new(),
@@ -177,6 +179,15 @@ impl Cluster {
     pub fn proxies(&self) -> &Proxies {
         self.proxies.as_ref().expect("the cluster was built with proxies")
     }
+}
+
+/// All tests share one process, and some open more connections than the usual soft limit of 1,024 allows.
+fn raise_open_file_limit() {
+    const WANTED: u64 = 65_536;
+    let mut limit = getrlimit(Resource::Nofile);
+    limit.current =
+        limit.current.map(|soft| soft.max(WANTED).min(limit.maximum.unwrap_or(u64::MAX)));
+    setrlimit(Resource::Nofile, limit).expect("a soft limit may rise up to the hard one");
 }
 
 fn temporary_directory(storage: Storage) -> TempDir {

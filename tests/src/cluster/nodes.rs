@@ -36,8 +36,10 @@ impl Cluster {
         let mut command = build::kv_node();
         command.args(["start", "--listen", &self.listen_address(at), "--data-dir"]);
         command.arg(self.data_dir(at));
-        // A test writes little, and may run where not much is free.
-        command.args(["--disk-reserve", "64"]);
+        if !self.settings.options.iter().any(|option| option == "--disk-reserve") {
+            // A test writes little, and may run where not much is free.
+            command.args(["--disk-reserve", "64"]);
+        }
         if let Some(level) = self.settings.level {
             command.args(["--level", &level.0.to_string()]);
         }
@@ -123,6 +125,12 @@ impl Cluster {
     /// Kills a node with SIGKILL.
     pub fn kill(&mut self, at: usize) {
         self.processes[at].take().expect("the node is running").kill();
+    }
+
+    /// Kills a node and deletes its data directory.
+    pub fn wipe(&mut self, at: usize) {
+        self.kill(at);
+        std::fs::remove_dir_all(self.data_dir(at)).expect("the data directory can be deleted");
     }
 
     /// Stops a node with SIGTERM. It must exit with code 0.
