@@ -11,10 +11,11 @@ use kv_core::id::ShardId;
 use kv_core::op::{Key, Value};
 use kv_core::ring;
 use kv_tests::cluster::Cluster;
+use kv_tests::run::Printed;
 
 #[test]
 fn a_batch_takes_effect_on_all_shards_at_one_version() {
-    let cluster = Cluster::ready();
+    let cluster = Cluster::start(3);
     let client = cluster.client();
     client.put("c", "old").unwrap();
     let shards = ["a", "bee", "c"].map(|key| ring::shard_of(&Key::new(key), 16));
@@ -40,7 +41,7 @@ fn a_batch_takes_effect_on_all_shards_at_one_version() {
 #[test]
 fn batches_in_any_order_of_keys_all_end_and_none_is_torn() {
     const ROUNDS: u32 = 5;
-    let cluster = Cluster::ready();
+    let cluster = Cluster::start(3);
     let client = cluster.client().with_deadline(Duration::from_secs(120));
     thread::scope(|scope| {
         for thread in 0..4 {
@@ -64,7 +65,7 @@ fn batches_in_any_order_of_keys_all_end_and_none_is_torn() {
 
 #[test]
 fn conditions_choose_the_branch_at_one_moment() {
-    let cluster = Cluster::ready();
+    let cluster = Cluster::start(3);
     let client = cluster.client();
     let take = |who: &'static str| {
         client.txn(
@@ -117,7 +118,7 @@ async fn count_up(client: kv_client::Client) -> Result<(), ClientError> {
 
 #[test]
 fn every_conditional_increment_counts_once() {
-    let cluster = Cluster::ready();
+    let cluster = Cluster::start(3);
     let endpoints = vec![cluster.address(0), cluster.address(1)];
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     runtime.block_on(async {
@@ -134,47 +135,44 @@ fn every_conditional_increment_counts_once() {
     cluster.check_values(&[("a", Some("6")), ("bee", Some("6")), ("c", Some("done"))]);
 }
 
-/// What `kv batch` prints to standard output, without versions, and its exit code.
-fn run(cluster: &Cluster, args: &[&str], lines: &str) -> (i32, String) {
-    let output = cluster.kv(args, lines);
-    let printed = String::from_utf8(output.stdout).unwrap();
-    let words = |line: &str| line.split_once(", version ").map_or(line, |it| it.0).to_owned();
-    let printed: Vec<_> = printed.lines().map(words).collect();
-    (output.status.code().unwrap(), printed.join("\n"))
+/// Removes the versions from what `kv` has printed.
+pub(crate) fn without_versions(mut printed: Printed) -> Printed {
+    let lines = printed
+        .stdout
+        .lines()
+        .map(|line| line.split_once(", version ").map_or(line, |(before, _)| before));
+    printed.stdout = lines.collect::<Vec<_>>().join("\n");
+    printed
 }
 
 #[test]
 fn a_batch_on_the_command_line_takes_effect_at_once_or_not_at_all() {
-    let cluster = Cluster::ready();
+    let cluster = Cluster::start(3);
     let client = cluster.client();
-    let batch = |lines: &str| run(&cluster, &["batch"], lines);
-    let committed = |code: i32| (code, "committed".to_owned());
-    assert_eq!(batch("# three shards\nput a 1\nput bee 'two 2'\nput c 3\n"), committed(0));
+    let batch =
+        |lines: &str, code: i32| without_versions(cluster.kv("batch").input(lines).exits(code));
+    batch("# three shards\nput a 1\nput bee 'two 2'\nput c 3\n", 0).prints("committed");
     cluster.check_values(&[("a", Some("1")), ("bee", Some("two 2")), ("c", Some("3"))]);
     let versions = ["a", "bee", "c"].map(|key| client.get(key).unwrap().unwrap().version);
     assert!(versions.iter().all(|version| *version == versions[0]), "one commit: {versions:?}");
 
-    let file = cluster.path("batch");
     let lines = "if-value a 1\nif-absent d\nput d 4\ndelete c\nget d\nelse\nget d\nget a\n";
-    std::fs::write(&file, lines).unwrap();
-    let from_file = ["batch", "--file", file.to_str().unwrap()];
-    assert_eq!(run(&cluster, &from_file, ""), (0, "4\ncommitted".to_owned()));
+    std::fs::write(cluster.path("steps"), lines).unwrap();
+    without_versions(cluster.kv("batch --file steps").exits(0)).prints("4\ncommitted");
     cluster.check_values(&[("c", None), ("d", Some("4"))]);
-    assert_eq!(run(&cluster, &from_file, ""), (1, "4\n1".to_owned()));
+    without_versions(cluster.kv("batch --file steps").exits(1)).prints("4\n1");
 
-    assert_eq!(batch("if-absent a\nput bee 9\n"), (1, String::new()));
-    assert_eq!(batch("if-version a 1\nput bee 9\nelse\nput c 5\n"), committed(1));
-    assert_eq!(batch(&format!("if-version a {}\nput d 6\n", versions[0])), committed(0));
+    batch("if-absent a\nput bee 9\n", 1).prints("");
+    batch("if-version a 1\nput bee 9\nelse\nput c 5\n", 1).prints("committed");
+    batch(&format!("if-version a {}\nput d 6\n", versions[0]), 0).prints("committed");
     let values = [("bee", Some("two 2")), ("c", Some("5")), ("d", Some("6"))];
     cluster.check_values(&values);
 
     // A line that is wrong is found before anything is sent.
-    assert_eq!(batch("put a 7\nputt bee 7\n"), (2, String::new()));
+    batch("put a 7\nputt bee 7\n", 2).prints("");
     cluster.check_values(&[("a", Some("1"))]);
 
-    let output = cluster.kv(&["--output", "json", "batch"], "if-absent a\nput a 9\n");
-    let printed = String::from_utf8(output.stdout).unwrap();
-    let answer: serde_json::Value = serde_json::from_str(&printed).unwrap();
+    let answer = cluster.kv("--output json batch").input("if-absent a\nput a 9\n").exits(1).json();
     let expected = serde_json::json!({ "committed": true, "met": false, "version": null });
-    assert_eq!((output.status.code(), answer), (Some(1), expected));
+    assert_eq!(answer, expected);
 }

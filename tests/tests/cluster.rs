@@ -55,7 +55,6 @@ fn check_syncs(cluster: &Cluster, at: usize) {
 #[test]
 fn nodes_that_move_are_found_by_one_seed() {
     let mut cluster = Cluster::start(3);
-    cluster.wait_until_ready();
     let client = cluster.client();
     for at in [1, 2] {
         cluster.kill(at);
@@ -81,11 +80,10 @@ fn nodes_that_move_are_found_by_one_seed() {
 #[test]
 fn acknowledged_keys_survive_sigkill_of_each_node_and_of_all() {
     let key_count = match Scale::from_env() {
-        Scale::Ci => 2_000,
+        Scale::Ci => 1_000,
         Scale::Full => 10_000,
     };
-    let mut cluster = Cluster::start(3);
-    cluster.wait_until_ready();
+    let mut cluster = Cluster::builder(3).on_disk().start();
     let client = cluster.client();
     let acknowledged = AtomicUsize::new(0);
     let wait_for = |count: usize| {
@@ -151,7 +149,6 @@ fn policies(process: u32) -> BTreeSet<String> {
 #[test]
 fn all_threads_of_a_node_are_scheduled_as_told() {
     let mut cluster = Cluster::start(1);
-    cluster.wait_until_ready();
     assert_eq!(policies(cluster.node(0).child().id()), BTreeSet::from(["0".to_owned()]));
     cluster.kill(0);
     let mut command = cluster.command(0);

@@ -5,6 +5,7 @@
 
 use std::time::Duration;
 
+use kv_client::access::Options;
 use kv_client::{ClientError, Consistency};
 use kv_core::client::CallError;
 use kv_core::id::Timestamp;
@@ -25,7 +26,7 @@ const LEVELS: [Consistency; 3] = [
 
 #[test]
 fn a_session_finds_what_it_wrote_on_every_node() {
-    let cluster = Cluster::ready();
+    let cluster = Cluster::start(3);
     let client = cluster.client();
     for round in 0..20 {
         let key = format!("key{}", round % 3);
@@ -43,8 +44,8 @@ fn a_session_finds_what_it_wrote_on_every_node() {
 
 #[test]
 fn a_token_carries_a_session_to_another_client() {
-    let cluster = Cluster::ready();
-    let (one, other) = (cluster.client(), cluster.client());
+    let cluster = Cluster::start(3);
+    let (one, other) = (cluster.client(), cluster.client_with(Options::default()));
     for round in 0..10 {
         one.put("key", round.to_string()).unwrap();
         other.join_session(one.session_token().unwrap()).unwrap();
@@ -65,18 +66,10 @@ fn a_token_carries_a_session_to_another_client() {
 
 #[test]
 fn a_level_that_makes_no_sense_is_explained() {
-    let cluster = Cluster::ready();
-    for (args, expected) in [
-        (&["get", "k", "--consistency", "eventual"][..], "linearizable, sequential or stale:"),
-        (&["get", "k", "--consistency", "stale:5"], "like stale:5s"),
-        (&["get", "k", "--consistency", "stale:5s", "--at", "7"], "cannot be used with"),
-    ] {
-        let printed = cluster.kv(args, "");
-        assert_eq!(printed.status.code(), Some(2), "{args:?}");
-        let said = String::from_utf8(printed.stderr).unwrap();
-        assert!(said.contains(expected), "{said}");
-    }
-    let printed = cluster.kv(&[], "begin\nget k --consistency sequential\nrollback\n");
-    let said = String::from_utf8(printed.stderr).unwrap();
-    assert!(said.contains("get does not accept --consistency"), "{said}");
+    let cluster = Cluster::start(1);
+    cluster.kv("get k --consistency eventual").exits(2).says("linearizable, sequential or stale:");
+    cluster.kv("get k --consistency stale:5").exits(2).says("like stale:5s");
+    cluster.kv("get k --consistency stale:5s --at 7").exits(2).says("cannot be used with");
+    let script = "begin\nget k --consistency sequential\nrollback\n";
+    cluster.kv("").input(script).exits(2).says("get does not accept --consistency");
 }

@@ -9,6 +9,7 @@ use std::process::Command;
 
 use kv_tests::cluster::Cluster;
 use kv_tests::process::Process;
+use kv_tests::run::Run;
 use kv_tests::{build, content, ports, wait};
 
 fn start(id: u16, cluster: &str, dir: &Path) -> Command {
@@ -38,7 +39,6 @@ fn check(command: Command, code: i32, says: &[&str]) {
 #[test]
 fn a_directory_of_somebody_else_is_refused_and_left_as_it_is() {
     let mut cluster = Cluster::start(1);
-    cluster.wait_until_ready();
     cluster.client().put("k", "v").unwrap();
     let dir = cluster.data_dir(0);
 
@@ -62,10 +62,18 @@ fn mistakes_are_all_listed_before_anything_is_made() {
     let root = tempfile::tempdir().unwrap();
     let dir = root.path().join("data");
     let mut open = start(1, "kv", &dir);
-    open.args(["--admin", "0.0.0.0:9"]);
+    open.args(["--admin", &format!("0.0.0.0:{}", ports::free(1)[0])]);
     check(open, 2, &["--insecure"]);
     let mut wrong = build::kv_node();
-    wrong.args(["start", "--id", "1", "--listen", "0.0.0.0:1", "--peers", "1=here,x"]);
+    wrong.args([
+        "start",
+        "--id",
+        "1",
+        "--listen",
+        &format!("0.0.0.0:{}", ports::free(1)[0]),
+        "--peers",
+        "1=here,x",
+    ]);
     wrong.arg("--data-dir").arg(&dir);
     check(wrong, 2, &["\"1=here\"", "\"x\"", "--listen"]);
     check(start(7, "kv", &dir), 2, &["n7"]);
@@ -75,7 +83,6 @@ fn mistakes_are_all_listed_before_anything_is_made() {
 #[test]
 fn an_address_in_use_is_refused_before_anything_is_made() {
     let cluster = Cluster::start(1);
-    cluster.wait_until_ready();
     let root = tempfile::tempdir().unwrap();
     let dir = root.path().join("data");
     let address = cluster.address(0);
@@ -96,16 +103,8 @@ fn damage_log(dir: &Path) -> String {
     name.to_owned()
 }
 
-/// The doctor ends with `code` and says what stands in `says`.
-#[track_caller]
-fn check_doctor(dir: &Path, code: i32, says: &[&str]) {
-    let mut command = build::kv_node();
-    let output = command.args(["doctor", "--skip-probe", "--data-dir"]).arg(dir).output().unwrap();
-    let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
-    assert_eq!(output.status.code(), Some(code), "{text}");
-    for part in says {
-        assert!(text.contains(part), "{text} does not say {part:?}");
-    }
+fn doctor(dir: &Path) -> Run {
+    Run::new(build::kv_node()).line("doctor --skip-probe --data-dir").arg(dir)
 }
 
 /// A node that went on with what is left of its log would break promises that it has forgotten;
@@ -113,17 +112,16 @@ fn check_doctor(dir: &Path, code: i32, says: &[&str]) {
 #[test]
 fn a_damaged_node_says_so_counts_for_nothing_and_is_repaired_by_the_others() {
     let mut cluster = Cluster::start(3);
-    cluster.wait_until_ready();
     let client = cluster.client();
     for number in 0..20 {
         client.put(format!("k{number}"), format!("v{number}")).unwrap();
     }
     cluster.kill(2);
     let dir = cluster.data_dir(2);
-    check_doctor(&dir, 0, &["nothing is wrong"]);
+    doctor(&dir).exits(0).says("nothing is wrong");
     let name = damage_log(&dir);
     let before = content(&dir);
-    check_doctor(&dir, 1, &[&name, "start the node", "1 found"]);
+    doctor(&dir).exits(1).says(&name).says("start the node").says("1 found");
     assert!(content(&dir) == before, "the doctor changes nothing");
 
     // With one whole node there is no majority that could say what the damaged one has lost.
@@ -152,9 +150,8 @@ fn a_damaged_node_says_so_counts_for_nothing_and_is_repaired_by_the_others() {
 fn the_doctor_refuses_a_directory_that_is_missing_or_in_use() {
     let dir = tempfile::tempdir().unwrap();
     let missing = dir.path().join("none");
-    check_doctor(&missing, 3, &["there is no such directory"]);
+    doctor(&missing).exits(3).says("there is no such directory");
     assert!(!missing.exists());
     let cluster = Cluster::start(1);
-    cluster.wait_until_ready();
-    check_doctor(&cluster.data_dir(0), 3, &["in use"]);
+    doctor(&cluster.data_dir(0)).exits(3).says("in use");
 }

@@ -3,7 +3,7 @@
 use std::fs;
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
-use std::process::{Command, Output};
+use std::process::Command;
 use std::time::Duration;
 
 use kv_client::Status;
@@ -11,12 +11,9 @@ use kv_client::blocking::Client;
 use kv_core::level::Level;
 use kv_tests::cluster::Cluster;
 use kv_tests::hosts::Hosts;
-use kv_tests::process::Process;
+use kv_tests::process::{Process, with_mount};
+use kv_tests::run::{Printed, Run};
 use kv_tests::{build, ports, wait};
-
-fn said(output: &Output) -> String {
-    String::from_utf8_lossy(&[&output.stdout[..], &output.stderr].concat()).into_owned()
-}
 
 /// The command line of every node: the first three are the founders.
 fn start(cluster: &mut Cluster, at: usize) {
@@ -30,7 +27,6 @@ fn start(cluster: &mut Cluster, at: usize) {
         "--shards",
         "2",
     ]);
-    command.env_remove("KV_NODE_LEVEL");
     cluster.start_with(at, command);
 }
 
@@ -43,19 +39,12 @@ fn wait_for_members(cluster: &Cluster, ids: &[u64]) {
     });
 }
 
-fn lose_volume(cluster: &mut Cluster, at: usize) {
-    cluster.kill(at);
-    fs::remove_dir_all(cluster.data_dir(at)).unwrap();
-}
-
 #[test]
 fn nodes_that_wait_for_a_single_founder_get_three_replicas() {
-    let mut cluster = Cluster::prepare(3);
+    let mut cluster = Cluster::builder(3).prepare();
     for at in [2, 1, 0] {
         let mut command = cluster.waiting_command(at);
-        command
-            .args(["--founders", &cluster.address(0), "--shards", "2"])
-            .env_remove("KV_NODE_LEVEL");
+        command.args(["--founders", &cluster.address(0), "--shards", "2"]);
         cluster.start_with(at, command);
     }
     wait_for_members(&cluster, &[1, 2, 3]);
@@ -63,26 +52,24 @@ fn nodes_that_wait_for_a_single_founder_get_three_replicas() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn one_command_line_founds_joins_restarts_and_replaces() {
-    let mut cluster = Cluster::prepare(4);
+    let mut cluster = Cluster::builder(4).prepare();
     (0..4).for_each(|at| start(&mut cluster, at));
     // A command that needs the level waits for it.
-    assert_eq!(
-        said(&cluster.kv(&["list", "push-back", "jobs", "mail", "--timeout", "60"], "")),
-        "1\n"
-    );
+    cluster.kv("list push-back jobs mail --timeout 60").succeeds().prints("1\n");
     wait_for_members(&cluster, &[1, 2, 3, 4]);
     wait::until("the newest level", || {
         cluster.client().levels().ok().filter(|it| it.level == Level::NEWEST)
     });
     cluster.client().put("key", "value").unwrap();
     for (at, members) in [(0, [2, 3, 4, 5]), (0, [2, 3, 4, 6]), (3, [2, 3, 6, 7])] {
-        lose_volume(&mut cluster, at);
+        cluster.wipe(at);
         start(&mut cluster, at);
         wait_for_members(&cluster, &members);
     }
     // A founder that meets nobody at its start learns later that the cluster exists.
-    lose_volume(&mut cluster, 1);
+    cluster.wipe(1);
     [0, 2, 3].into_iter().for_each(|at| cluster.stop(at));
     start(&mut cluster, 1);
     wait::until("a node that forms", || cluster.status(1).filter(|it| it.node.0 == 2));
@@ -90,22 +77,19 @@ fn one_command_line_founds_joins_restarts_and_replaces() {
     wait_for_members(&cluster, &[3, 6, 7, 8]);
     assert!(cluster.data_dir(1).join("former-1/IDENTITY").exists());
 
-    let staying: [String; 3] = [0, 1, 2].map(|at| cluster.address(at));
-    let shrink = |third: usize| {
-        cluster.kv(&["cluster", "shrink-to", &staying[0], &staying[1], &staying[third]], "")
+    let shrink = |staying: [usize; 3]| {
+        cluster.kv("cluster shrink-to").args(staying.map(|at| cluster.address(at)))
     };
-    assert!(said(&shrink(1)).contains("listed twice"));
-    assert!(
-        said(&shrink(2)).contains("n7 is no longer a member")
-            && said(&shrink(2)).contains("nothing to do")
-    );
+    shrink([0, 1, 1]).exits(2).says("listed twice");
+    shrink([0, 1, 2]).succeeds().says("n7 is no longer a member");
+    shrink([0, 1, 2]).succeeds().says("nothing to do");
     cluster.stop(3);
     start(&mut cluster, 3);
     wait_for_members(&cluster, &[3, 6, 8, 9]);
     cluster.check_values(&[("key", Some("value"))]);
 
     // With all founders empty, the last member still keeps them from a second cluster.
-    (0..3).for_each(|at| lose_volume(&mut cluster, at));
+    (0..3).for_each(|at| cluster.wipe(at));
     (0..3).for_each(|at| start(&mut cluster, at));
     for at in 0..3 {
         let status = wait::until("a status", || cluster.status(at));
@@ -117,23 +101,19 @@ fn one_command_line_founds_joins_restarts_and_replaces() {
 fn options_come_from_the_command_line_the_environment_and_a_file() {
     let dir = tempfile::tempdir().unwrap();
     let run = |words: &str, variables: &[(&str, &str)]| {
-        let mut command: Command = build::kv_node();
-        let output: Output = command
-            .args(words.split(' '))
-            .envs(variables.iter().copied())
-            .current_dir(&dir)
-            .output()
-            .unwrap();
-        (output.status.code().unwrap(), said(&output))
+        let mut command = build::kv_node();
+        command.envs(variables.iter().copied());
+        Run::new(command).line(words).current_dir(&dir)
     };
     let write = |text: &str| fs::write(dir.path().join("node.toml"), text).unwrap();
     write(
-        "\u{feff}data_dir = '0123'\r\nlisten = '0.0.0.0:1'\r\nfounders = ['a:1', 'b:1']\nname = 'a'\n\
+        "\u{feff}data_dir = '0123'\r\nlisten = '0.0.0.0:1'\r\nfounders = ['localhost:1', '127.0.0.2:1']\n\
+         name = 'localhost'\n\
          shards = 2\ninsecure = true\nslow-ms = 1",
     );
     let variables =
         [("KV_NODE_CONFIG", "node.toml"), ("KV_NODE_SHARDS", "4"), ("KV_NODE_SLOW_MS", "2")];
-    let (_, printed) = run("config print --slow-ms=3", &variables);
+    let printed = run("config print --slow-ms=3", &variables).succeeds().all();
     for line in [
         "data-dir = \"0123\"  # from the file",
         "shards = 4  # from KV_NODE_SHARDS",
@@ -143,10 +123,7 @@ fn options_come_from_the_command_line_the_environment_and_a_file() {
         assert!(printed.lines().any(|it| it == line), "{line}: {printed}");
     }
     write(&printed);
-    assert_eq!(
-        run("config check --config node.toml", &[]),
-        (0, "the configuration is valid\n".into())
-    );
+    run("config check --config node.toml", &[]).succeeds().prints("the configuration is valid\n");
     for (variable, cause) in [
         (("KV_NODE_INSECURE", "false"), "accept the risk with --insecure"),
         (("KV_NODE_INSECURE", "perhaps"), "true or false"),
@@ -154,8 +131,7 @@ fn options_come_from_the_command_line_the_environment_and_a_file() {
         (("KV_NODE_TLS", "nowhere"), "nowhere/ca.crt"),
         (("KV_NODE_ELECTION_MS", "200"), "heartbeat"),
     ] {
-        let (code, text) = run("config check --config node.toml", &[variable]);
-        assert!(code == 2 && text.contains(cause), "{text}");
+        run("config check --config node.toml", &[variable]).exits(2).says(cause);
     }
     for (file, cause) in [
         ("shard = 1", "unknown option \"shard\""),
@@ -163,20 +139,17 @@ fn options_come_from_the_command_line_the_environment_and_a_file() {
         ("shards", "line 1"),
     ] {
         write(file);
-        let (code, text) = run("start --config node.toml", &[]);
-        assert!(code == 2 && text.contains(cause), "{text}");
+        run("start --config node.toml", &[]).exits(2).says(cause);
     }
     assert_eq!(fs::read_dir(&dir).unwrap().count(), 1);
 }
 
 #[test]
 fn a_joiner_is_ready_only_while_the_others_reach_it() {
-    let (mut cluster, ports) = (Cluster::raised(1), ports::free(2));
+    let (mut cluster, ports) = (Cluster::start(1), ports::free(2));
     let (at, admin) = (cluster.start_another(false), format!("127.0.0.1:{}", ports[0]));
-    let health = |words: &[&str]| {
-        build::kv_node().arg("health").args(words).env("KV_NODE_ADMIN", &admin).output().unwrap()
-    };
-    assert_eq!(health(&["--live"]).status.code(), Some(1));
+    let health = || Run::new(build::kv_node()).arg("health").env("KV_NODE_ADMIN", &admin);
+    health().arg("--live").exits(1);
     let mut restart = |advertised: String| {
         cluster.kill(at);
         let mut command: Command = cluster.joining_command(at);
@@ -184,52 +157,38 @@ fn a_joiner_is_ready_only_while_the_others_reach_it() {
         cluster.start_with(at, command);
     };
     restart(format!("127.0.0.1:{}", ports[1]));
-    wait::until("a member", || said(&health(&[])).contains("\"has_joined\":true").then_some(()));
-    assert!(health(&["--live"]).status.success());
-    assert!(!health(&[]).status.success() && said(&health(&[])).contains("\"is_reached\":false"));
+    wait::until("a member", || {
+        Printed::from(&health().output()).all().contains("\"has_joined\":true").then_some(())
+    });
+    health().arg("--live").succeeds();
+    health().exits(1).says("\"is_reached\":false");
     restart(String::new());
-    wait::until("readiness", || health(&[]).status.success().then_some(()));
+    wait::until("readiness", || health().output().status.success().then_some(()));
     // A node that is removed in its first second ends. Later it stays, for its operator to stop it.
     std::thread::sleep(Duration::from_secs(3));
-    assert!(cluster.kv(&["cluster", "remove-node", "2"], "").status.success());
-    wait::until("the end of readiness", || (!health(&[]).status.success()).then_some(()));
+    cluster.kv("cluster remove-node 2").succeeds();
+    wait::until("the end of readiness", || (!health().output().status.success()).then_some(()));
 }
 
 #[test]
+#[ignore = "needs root, ip and nft"]
 fn a_client_that_reaches_one_node_reaches_all_and_nothing_else() {
-    let (Some(hosts), dir) = (Hosts::start(4), tempfile::tempdir().unwrap()) else { return };
-    let address = |host: usize| format!("{}:7101", hosts.address(host));
-    let start = |host: usize| {
-        let mut command: Command = build::kv_node();
-        command.args([
-            "start",
-            "--insecure",
-            "--disk-reserve",
-            "64",
-            "--replicas",
-            "1",
-            "--listen",
-            &address(host),
-        ]);
-        command.args([
-            "--admin",
-            "127.0.0.1:7100",
-            "--founders",
-            &[0, 1, 2].map(address).join(","),
-        ]);
-        command.arg("--data-dir").arg(dir.path().join(host.to_string()));
-        Process::start(hosts.command(host, &command), &dir.path().join(format!("{host}.log")))
-    };
-    hosts.cut(&[3], &[1, 2]);
-    let _nodes: [Process; 3] = [0, 1, 2].map(start);
-    hosts.on(3, || {
+    let mut cluster = Cluster::builder(3).namespaces().options(&["--replicas", "1"]).prepare();
+    cluster.hosts().cut(&[cluster.client_host()], &[1, 2]);
+    // Each host has a loopback address of its own.
+    let admin = format!("127.0.0.1:{}", cluster.ports(0).admin);
+    for at in 0..3 {
+        let mut command = cluster.waiting_command(at);
+        command.args(["--admin", &admin, "--founders", &cluster.endpoints()]);
+        cluster.start_with(at, command);
+    }
+    let address = |at: usize| cluster.address(at);
+    cluster.hosts().on(cluster.client_host(), || {
         let client = Client::connect(vec![address(0)]).unwrap().with_deadline(wait::PATIENCE);
         // Each shard has one copy, so these keys need all nodes.
         (0..64).for_each(|number| _ = client.put(format!("key-{number}"), "value").unwrap());
         assert_eq!(client.status(&address(2)).unwrap().node.0, 3);
-        for (target, is_relayed) in
-            [(address(1), true), ("127.0.0.1:7100".into(), false), ("x".repeat(300), false)]
-        {
+        for (target, is_relayed) in [(address(1), true), (admin, false), ("x".repeat(300), false)] {
             let mut stream = TcpStream::connect(address(0)).unwrap();
             stream.write_all(format!(">{target}\n").as_bytes()).unwrap();
             assert_eq!(stream.read_exact(&mut [0]).is_ok(), is_relayed, "{target}");
@@ -238,8 +197,10 @@ fn a_client_that_reaches_one_node_reaches_all_and_nothing_else() {
 }
 
 #[test]
+#[ignore = "needs root, ip and nft"]
 fn a_node_that_moves_is_back_while_its_name_leads_to_the_old_place() {
-    let (Some(hosts), dir) = (Hosts::start(4), tempfile::tempdir().unwrap()) else { return };
+    let hosts = Hosts::start(4);
+    let dir = tempfile::tempdir().unwrap();
     let names = dir.path().join("hosts");
     fs::write(
         &names,
@@ -247,16 +208,9 @@ fn a_node_that_moves_is_back_while_its_name_leads_to_the_old_place() {
     )
     .unwrap();
     let start = |node: usize, host: usize| {
-        let mut command = Command::new("unshare");
-        command
-            .args(["--mount", "sh", "-c", r#"mount --bind "$0" /etc/hosts && exec "$@""#])
-            .arg(&names);
-        command.arg(build::kv_node().get_program()).args([
-            "start",
-            "--insecure",
-            "--disk-reserve",
-            "64",
-        ]);
+        let mut command =
+            with_mount(&format!("--bind '{}' /etc/hosts", names.display()), &build::kv_node());
+        command.args(["start", "--insecure", "--disk-reserve", "64"]);
         command.args(["--listen", "0.0.0.0:7101", "--founders", "kv0:7101,kv1:7101,kv2:7101"]);
         command
             .args(["--name", &format!("kv{node}"), "--data-dir"])

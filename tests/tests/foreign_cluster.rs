@@ -1,16 +1,15 @@
 //! Another cluster at a member's address, and a bootstrap node that has lost its data directory.
 
-use std::fs;
 use std::process::Command;
 use std::time::Duration;
 
 use kv_client::blocking::Client;
-use kv_client::{ClientError, ShardId, Status};
+use kv_client::{ClientError, Status};
 use kv_core::id::ClusterId;
 use kv_tests::cluster::Cluster;
-use kv_tests::doors::Doors;
-use kv_tests::{build, ports, wait};
+use kv_tests::wait;
 
+use crate::graceful::meta_leader;
 use crate::http::api::Api;
 use crate::observed::get;
 
@@ -19,21 +18,15 @@ fn client_at(cluster: &Cluster, at: usize) -> Client {
     Client::connect(vec![cluster.address(at)]).unwrap().with_deadline(wait::PATIENCE)
 }
 
-fn wipe(cluster: &mut Cluster, at: usize) {
-    cluster.kill(at);
-    fs::remove_dir_all(cluster.data_dir(at)).unwrap();
-}
-
 /// The command line of a node that is its cluster's only bootstrap node.
 fn lone_founder(cluster: &Cluster, at: usize) -> Command {
     let mut command: Command = cluster.waiting_command(at);
-    command.args(["--founders", &cluster.address(at)]).env_remove("KV_NODE_LEVEL");
+    command.args(["--founders", &cluster.address(at)]);
     command
 }
 
-fn doctor(address: &str) -> String {
-    let output = build::kv().args(["--endpoints", address, "doctor"]).output().unwrap();
-    String::from_utf8(output.stdout).unwrap()
+fn doctor(cluster: &Cluster, at: usize) -> String {
+    String::from_utf8(cluster.kv_via(&[at], "doctor").output().stdout).unwrap()
 }
 
 /// Checks that a write fails without any effect, and that the error names the reason.
@@ -50,26 +43,20 @@ fn check_skips_foreign_node(client: &Client) {
 
 #[test]
 fn frontends_and_clients_skip_another_cluster_at_the_leaders_address() {
-    let mut doors = Doors::start(3);
-    let leader: usize = wait::until("a leader", || {
-        let leaders = doors.cluster.client().map().ok()?.leaders;
-        leaders
-            .iter()
-            .find(|(shard, _)| *shard == ShardId::META)
-            .map(|(_, node)| node.0 as usize - 1)
-    });
+    let mut cluster = Cluster::builder(3).frontends().start();
+    let leader = meta_leader(&cluster);
     let (used, unused): (usize, usize) = ((leader + 1) % 3, (leader + 2) % 3);
-    let (mut redis, library) = (doors.connect(used), client_at(&doors.cluster, used));
+    let (mut redis, library) = (cluster.redis(used), client_at(&cluster, used));
     assert_eq!(redis.say("SET owner ours"), "OK");
     library.put("owner", "ours").unwrap();
 
-    wipe(&mut doors.cluster, leader);
-    doors.cluster.start_with(leader, lone_founder(&doors.cluster, leader));
-    let foreign: Client = client_at(&doors.cluster, leader);
+    cluster.wipe(leader);
+    cluster.start_with(leader, lone_founder(&cluster, leader));
+    let foreign: Client = client_at(&cluster, leader);
     foreign.put("owner", "theirs").unwrap();
 
     // The frontends of the third node have not connected to anything yet.
-    let (mut fresh_redis, http) = (doors.connect(unused), Api::at(doors.http[unused]));
+    let (mut fresh_redis, http) = (cluster.redis(unused), Api::at(cluster.ports(unused).http));
     for number in 0..8 {
         let keys: [String; 4] =
             ["library", "redis", "fresh", "http"].map(|name| format!("{name}{number}"));
@@ -87,12 +74,11 @@ fn frontends_and_clients_skip_another_cluster_at_the_leaders_address() {
         }
     }
     assert_eq!(redis.say("GET owner"), "ours");
-    let ours: String = doors.cluster.address(used);
     wait::until("the doctor's finding", || {
-        doctor(&ours).contains("belongs to another cluster").then_some(())
+        doctor(&cluster, used).contains("belongs to another cluster").then_some(())
     });
     // Operators can still ask such a node who it is.
-    let status: Status = library.status(&doors.cluster.address(leader)).unwrap();
+    let status: Status = library.status(&cluster.address(leader)).unwrap();
     assert_eq!(status.cluster, Some(foreign.map().unwrap().map.cluster));
 }
 
@@ -103,7 +89,7 @@ fn a_client_says_so_when_only_another_cluster_answers() {
     for client in [&early, &late] {
         client.put("key", "value").unwrap();
     }
-    (0..2).for_each(|at| wipe(&mut cluster, at));
+    (0..2).for_each(|at| cluster.wipe(at));
     // This connection opens before the new cluster exists, so its handshake names no cluster.
     cluster.restart(0);
     assert_eq!(early.status(&cluster.address(0)).unwrap().cluster, None);
@@ -121,14 +107,13 @@ fn a_client_says_so_when_only_another_cluster_answers() {
 fn an_emptied_bootstrap_node_waits_to_rejoin_instead_of_forming_a_second_cluster() {
     let mut cluster = Cluster::start(3);
     cluster.client().put("key", "value").unwrap();
-    cluster.wait_until_ready();
     let original: ClusterId = cluster.client().map().unwrap().map.cluster;
     // The wait ends with the first call, so a long one only helps a slow machine.
     let start = |cluster: &mut Cluster, mut command: Command| {
         command.env("KV_NODE_BOOTSTRAP_WAIT_MS", "60000");
         cluster.start_with(0, command);
     };
-    wipe(&mut cluster, 0);
+    cluster.wipe(0);
     let command: Command = lone_founder(&cluster, 0);
     start(&mut cluster, command);
     let status: Status = wait::until("a status", || cluster.status(0));
@@ -158,11 +143,10 @@ fn an_emptied_bootstrap_node_waits_to_rejoin_instead_of_forming_a_second_cluster
 #[test]
 fn a_former_peer_that_calls_later_is_reported_and_stops_nothing() {
     let mut cluster = Cluster::start(2);
-    cluster.wait_until_ready();
     let caller: String = format!("n2 of cluster {}", cluster.client().map().unwrap().map.cluster);
     cluster.kill(1);
-    wipe(&mut cluster, 0);
-    let admin: String = format!("127.0.0.1:{}", ports::free(1)[0]);
+    cluster.wipe(0);
+    let admin: String = format!("127.0.0.1:{}", cluster.ports(0).admin);
     let mut command: Command = lone_founder(&cluster, 0);
     command.args(["--admin", &admin]).env_remove("KV_NODE_BOOTSTRAP_WAIT_MS");
     cluster.start_with(0, command);
@@ -175,9 +159,7 @@ fn a_former_peer_that_calls_later_is_reported_and_stops_nothing() {
     wait::until("the metric", || {
         get(&admin, "/metrics").filter(|text| text.contains("\nkv_foreign_peers 1\n"))
     });
-    wait::until("the doctor's finding", || {
-        doctor(&cluster.address(0)).contains(&caller).then_some(())
-    });
+    wait::until("the doctor's finding", || doctor(&cluster, 0).contains(&caller).then_some(()));
     wait::until("the warning", || cluster.node(0).log().contains(&caller).then_some(()));
     second.put("key", "after").unwrap();
     wait::until("readiness", || get(&admin, "/readyz"));

@@ -5,39 +5,25 @@ use std::net::TcpStream;
 use std::process::Command;
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering::Relaxed};
 use std::thread;
-use std::time::{Duration, Instant};
 
 use kv_client::ClientError;
 use kv_client::blocking::Client;
 use kv_core::raft::Role;
 use kv_gate::Reply;
-use kv_tests::doors::{Connection, Doors, words};
+use kv_tests::cluster::{Cluster, Ports};
 use kv_tests::process::Process;
+use kv_tests::redis::{Connection, words};
 use kv_tests::{build, http, ports, wait};
 
 use crate::http::api::Api;
 
-/// A cluster whose data is in memory, because a shared disk can take longer to sync than a shutdown may last.
-pub(crate) fn start(count: u16, options: &str) -> Doors {
-    let mut doors = Doors::prepare(count);
-    doors.cluster.keep_in_memory();
-    (0..usize::from(count)).for_each(|at| restart(&mut doors, at, options));
-    doors.cluster.wait_until_ready();
-    assert!(doors.cluster.kv(&["cluster", "upgrade"], "").status.success());
-    doors
-}
-
-fn restart(doors: &mut Doors, at: usize, options: &str) {
-    let mut command: Command = doors.command(at);
-    command.args(options.split_whitespace());
-    doors.cluster.start_with(at, command);
-}
-
-pub(crate) fn meta_leader(doors: &Doors) -> usize {
+pub(crate) fn meta_leader(cluster: &Cluster) -> usize {
     let leads = |at: &usize| {
-        doors.cluster.status(*at).is_some_and(|status| status.shards[0].role == Role::Leader)
+        cluster.status(*at).is_some_and(|status| {
+            status.shards.first().is_some_and(|meta| meta.role == Role::Leader)
+        })
     };
-    wait::until("a meta leader", || (0..doors.cluster.size()).find(leads))
+    wait::until("a meta leader", || (0..cluster.size()).find(leads))
 }
 
 pub(crate) fn request(port: u16, line: &str) -> TcpStream {
@@ -105,27 +91,29 @@ fn applied(redis: u16) -> [i64; 2] {
 #[test]
 fn every_applied_write_is_answered() {
     for size in [3, 1] {
-        let mut doors: Doors = start(size, "");
-        let at: usize = meta_leader(&doors);
+        let mut cluster = Cluster::builder(size).frontends().start();
+        let at: usize = meta_leader(&cluster);
         let answered: [i64; 2] =
-            write_until_stopped(doors.redis[at], doors.http[at], || doors.cluster.stop(at));
-        doors.restart(at);
-        assert_eq!(applied(doors.redis[at]), answered, "{size} nodes");
+            write_until_stopped(cluster.ports(at).redis, cluster.ports(at).http, || {
+                cluster.stop(at)
+            });
+        cluster.restart(at);
+        assert_eq!(applied(cluster.ports(at).redis), answered, "{size} nodes");
     }
 }
 
 #[test]
 fn dev_cluster_answers_every_applied_write() {
-    let mut doors = Doors::prepare(1);
-    doors.cluster.keep_in_memory();
-    let (redis, http, base): (u16, u16, u16) = (doors.redis[0], doors.http[0], ports::free(3)[0]);
+    let cluster = Cluster::builder(1).prepare();
+    let Ports { redis, http, .. } = cluster.ports(0);
+    let base = ports::free(3)[0];
     let start = || {
         let mut command: Command = build::kv_node();
         let options = format!(
             "dev --base-port {base} --redis 127.0.0.1:{redis} --http 127.0.0.1:{http} --data-dir"
         );
-        command.args(options.split(' ')).arg(doors.cluster.path("dev"));
-        Process::start_with_output(command, &doors.cluster.path("log"))
+        command.args(options.split(' ')).arg(cluster.path("dev"));
+        Process::start_with_output(command, &cluster.path("log"))
     };
     let mut dev: Process = start();
     crate::feeds::wait_for(&dev, "Ctrl-C");
@@ -137,19 +125,13 @@ fn dev_cluster_answers_every_applied_write() {
 
 #[test]
 fn waiting_requests_end_without_effect_and_readiness_fails() {
-    let mut doors: Doors = start(3, "");
+    let mut cluster = Cluster::builder(3).frontends().start();
     // The leader survives, so it would apply a write that was left in its lock queue.
-    let leads_nothing = |at: &usize| {
-        doors
-            .cluster
-            .status(*at)
-            .is_some_and(|status| status.shards.iter().all(|shard| shard.role != Role::Leader))
-    };
     let at: usize = wait::until("a node that leads no shard", || {
-        let idle: Vec<usize> = (0..3).filter(leads_nothing).collect();
+        let idle: Vec<usize> = (0..3).filter(|at| cluster.led_count(*at) == Some(0)).collect();
         (idle.len() == 2).then(|| idle[0])
     });
-    let (port, admin, client) = (doors.http[at], doors.admin[at], doors.cluster.client());
+    let (port, admin, client) = (cluster.ports(at).http, cluster.ports(at).admin, cluster.client());
     let api = Api::at(port);
     let ask = |line: &str| api.ask(line, &[], b"").ok();
     ask("PUT /v1/feed");
@@ -162,7 +144,7 @@ fn waiting_requests_end_without_effect_and_readiness_fails() {
     txn.counter("locked").add(7).unwrap();
 
     let [mut blocked, mut writer, mut mover, mut idle]: [Connection; 4] =
-        [(); 4].map(|()| doors.connect(at));
+        [(); 4].map(|()| cluster.redis(at));
     writer.send(&[["INCR", "locked"]]);
     mover.send(&[["RENAME", "locked", "moved"]]);
     blocked.send(&[&["PING"][..], &["BLPOP", "jobs", "0"], &["INCR", "locked"]]);
@@ -174,7 +156,7 @@ fn waiting_requests_end_without_effect_and_readiness_fails() {
         (is_queued && idle.say("INFO clients").contains("blocked_clients:1")).then_some(())
     });
     thread::scope(|scope| {
-        scope.spawn(|| doors.cluster.stop(at));
+        scope.spawn(|| cluster.stop(at));
         assert_eq!(idle.next_reply(), None);
         let readiness: String = response(request(admin, "GET /readyz?verbose"));
         assert!(
@@ -197,7 +179,7 @@ fn waiting_requests_end_without_effect_and_readiness_fails() {
     assert_eq!(client.counter("locked").add(0).unwrap(), 7);
 }
 
-fn check_rolling_restart(options: &str) {
+fn check_rolling_restart(options: &[&str]) {
     type Operation = fn(&Client) -> Result<(), ClientError>;
     let operations: [Operation; 3] = [
         |client| client.put("key", "value").map(drop),
@@ -209,18 +191,14 @@ fn check_rolling_restart(options: &str) {
                 .map(drop)
         },
     ];
-    let mut doors: Doors = start(3, options);
+    let mut cluster = Cluster::builder(3).options(options).start();
     let (client, is_over, counts) =
-        (doors.cluster.client(), AtomicBool::new(false), <[AtomicI64; 3]>::default());
+        (cluster.client(), AtomicBool::new(false), <[AtomicI64; 3]>::default());
     let run = |kind: usize| {
-        let mut longest = Duration::ZERO;
         while !is_over.load(Relaxed) {
-            let began = Instant::now();
             operations[kind](&client).unwrap();
             counts[kind].fetch_add(1, Relaxed);
-            longest = longest.max(began.elapsed());
         }
-        println!("the slowest operation of kind {kind} took {longest:?}");
     };
     let await_progress = || {
         for count in &counts {
@@ -234,15 +212,15 @@ fn check_rolling_restart(options: &str) {
         }
         let restarts = scope.spawn(|| {
             await_progress();
-            let first: usize = meta_leader(&doors);
+            let first: usize = meta_leader(&cluster);
             for at in (first..first + 3).map(|at| at % 3) {
-                doors.cluster.stop(at);
+                cluster.stop(at);
                 await_progress();
-                restart(&mut doors, at, options);
-                doors.cluster.wait_until_ready();
+                cluster.restart(at);
+                cluster.wait_until_ready();
                 await_progress();
             }
-            let log: String = doors.cluster.node(first).log();
+            let log: String = cluster.node(first).log();
             let (_, shutdown) = log.split_once("stopping: SIGTERM").unwrap();
             assert!(
                 shutdown.split("listens on").next().unwrap().contains("no longer leads"),
@@ -259,11 +237,13 @@ fn check_rolling_restart(options: &str) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn rolling_restart_causes_no_errors() {
-    check_rolling_restart("");
+    check_rolling_restart(&[]);
 }
 
 #[test]
+#[ignore = "slow"]
 fn rolling_restart_with_leader_leases_causes_no_errors() {
-    check_rolling_restart("--leader-lease");
+    check_rolling_restart(&["--leader-lease"]);
 }

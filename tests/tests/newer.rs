@@ -18,7 +18,7 @@ use kv_core::wire::{
     PeerHello, PeerMessage, Refusal, ReplyFrame, RequestFrame, TxnMessage,
 };
 use kv_tests::cluster::Cluster;
-use kv_tests::raw::{Raw, client_hello};
+use kv_tests::raw::client_hello;
 use kv_tests::wait;
 
 /// A number that no variant has.
@@ -103,8 +103,7 @@ fn client_goes_on_with_a_node_of_a_later_release() {
 #[test]
 fn client_of_a_later_release_is_refused_at_once_and_stays_connected() {
     let cluster = Cluster::start(1);
-    cluster.wait_until_ready();
-    let mut client = Raw::welcomed(&cluster.address(0), client_hello());
+    let mut client = cluster.welcomed(0, client_hello());
     let body = [codec::encode(&1_000_u64), vec![NEW, 1, 2, 3]].concat();
     client.send(&seal(KIND_REQUEST, &body));
     let Some(Frame::Reply(ReplyFrame { correlation, body })) = client.next() else {
@@ -127,14 +126,13 @@ fn client_of_a_later_release_is_refused_at_once_and_stays_connected() {
 #[test]
 fn messages_of_a_later_release_cost_a_peer_neither_the_others_nor_its_connection() {
     let mut cluster = Cluster::start(1);
-    cluster.wait_until_ready();
-    let mut client = Raw::welcomed(&cluster.address(0), client_hello());
+    let mut client = cluster.welcomed(0, client_hello());
     let cluster_id = client.status().cluster;
     // What the node hears of a stranger shows in its count of ignored frames.
     let (node, from_incarnation) = (NodeId(9), Incarnation(9));
     let peer = PeerHello { node, incarnation: from_incarnation, cluster: cluster_id };
     let hello = Hello { peer: Some(peer), cluster_name: Some("kv".into()), ..client_hello() };
-    let mut peer = Raw::welcomed(&cluster.address(0), hello);
+    let mut peer = cluster.welcomed(0, hello);
     let poll = PeerMessage::Txn(TxnMessage::Poll { poll: 1 });
     let (to, messages) = (NodeId(1), vec![poll]);
     let frame = PeerFrame { cluster: cluster_id, from: node, from_incarnation, to, messages };
@@ -149,6 +147,8 @@ fn messages_of_a_later_release_cost_a_peer_neither_the_others_nor_its_connection
     wait::until("all four frames to be heard", || {
         (client.status().ignored_frame_count == before + 4).then_some(())
     });
-    let log = cluster.node(0).log();
+    let log = wait::until("the warning", || {
+        Some(cluster.node(0).log()).filter(|log| log.contains("runs a newer release"))
+    });
     assert_eq!(log.matches("runs a newer release").count(), 1, "it is told once: {log}");
 }

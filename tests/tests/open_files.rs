@@ -5,7 +5,6 @@
 
 use std::fs;
 use std::path::Path;
-use std::process::Command;
 use std::sync::Arc;
 
 use kv_core::id::{Incarnation, NodeId};
@@ -14,19 +13,12 @@ use kv_storage::lsm::TreeOptions;
 use kv_storage::vfs::OsVfs;
 use kv_storage::{OpenOptions, Opened};
 use kv_tests::cluster::Cluster;
+use kv_tests::process::after;
 
 /// How many files the process may have open.
 const LIMIT: usize = 64;
 /// Keys with a value of 1 KiB, each of which fills a table.
 const KEYS: usize = 300;
-
-/// The command, in a process with a limit of open files.
-fn limited(command: &Command, limit: &str) -> Command {
-    let mut limited = Command::new("sh");
-    limited.args(["-c", &format!("ulimit {limit}; exec \"$@\""), "sh"]);
-    limited.arg(command.get_program()).args(command.get_args());
-    limited
-}
 
 /// Brings what the log of a stopped node holds into tables, as its engine would, but into tiny
 /// ones. Returns how many.
@@ -55,7 +47,6 @@ fn scatter(dir: &Path) -> usize {
 #[test]
 fn a_node_serves_more_tables_than_it_may_have_open_files() {
     let mut cluster = Cluster::start(1);
-    cluster.wait_until_ready();
     let key = |at: usize| format!("key{at:04}");
     // Only tables that overlap are merged, and so written anew as tiny ones.
     for at in (0..KEYS).chain(0..KEYS) {
@@ -64,7 +55,7 @@ fn a_node_serves_more_tables_than_it_may_have_open_files() {
     cluster.stop(0);
     let table_count = scatter(&cluster.data_dir(0));
     assert!(table_count > 2 * LIMIT, "{table_count} tables");
-    let command = limited(&cluster.command(0), &format!("-n {LIMIT}"));
+    let command = after(&format!("ulimit -n {LIMIT}"), &cluster.command(0));
     cluster.start_with(0, command);
     cluster.wait_until_ready();
     for at in 0..KEYS {
@@ -77,10 +68,8 @@ fn a_node_serves_more_tables_than_it_may_have_open_files() {
 
 #[test]
 fn a_node_raises_its_limit_as_far_as_it_may() {
-    let mut cluster = Cluster::start(1);
-    cluster.wait_until_ready();
-    cluster.stop(0);
-    let command = limited(&cluster.command(0), &format!("-S -n {LIMIT}"));
+    let mut cluster = Cluster::builder(1).prepare();
+    let command = after(&format!("ulimit -S -n {LIMIT}"), &cluster.command(0));
     cluster.start_with(0, command);
     cluster.wait_until_ready();
     let limits = format!("/proc/{}/limits", cluster.node(0).child().id());

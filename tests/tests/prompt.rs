@@ -9,11 +9,12 @@ use std::fs;
 use std::io::{Read as _, Write as _};
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
-use std::process::{Child, ChildStdin, Command, Output, Stdio};
+use std::process::{Child, ChildStdin, Command, Stdio};
 use std::sync::{Arc, Mutex};
 use std::thread;
 
 use kv_tests::cluster::Cluster;
+use kv_tests::run::Run;
 use kv_tests::{build, ports, wait};
 use serde_json::Value as Json;
 
@@ -31,6 +32,7 @@ impl Terminal {
     }
 
     pub(crate) fn run(words: &str, cluster: &Cluster, home: &Path) -> Self {
+        kv_tests::require("script");
         let kv = build::kv();
         let program = kv.get_program().to_str().unwrap();
         let command = format!("exec {program} {words} --endpoints {}", cluster.endpoints());
@@ -89,9 +91,9 @@ impl Terminal {
 }
 
 #[test]
+#[ignore = "needs script"]
 fn prompt_helps_completes_and_remembers() {
     let cluster = Cluster::start(1);
-    cluster.wait_until_ready();
     let home = cluster.path("home");
     fs::create_dir(&home).unwrap();
 
@@ -134,8 +136,9 @@ fn prompt_helps_completes_and_remembers() {
 }
 
 #[test]
+#[ignore = "needs script"]
 fn sql_prompt_takes_several_lines_completes_and_ends_a_query() {
-    let cluster = Cluster::raised(1);
+    let cluster = Cluster::start(1);
     let mut batch = kv_client::WriteBatch::new();
     (0..3_000).for_each(|number| {
         _ = batch.put(format!("u/{number}"), format!("{{\"nickname\":\"{:a<2000}\"}}", ""))
@@ -164,14 +167,10 @@ fn sql_prompt_takes_several_lines_completes_and_ends_a_query() {
     terminal.leave();
 }
 
-fn code(output: &Output) -> Option<i32> {
-    output.status.code()
-}
-
 #[test]
+#[ignore = "needs script"]
 fn lines_that_are_pasted_together_run_up_to_a_mistake() {
     let cluster = Cluster::start(1);
-    cluster.wait_until_ready();
     let mut terminal = Terminal::start(&cluster, &cluster.path(""));
     terminal.see("kv> ");
     terminal.press("\x1b[200~put a 1\nput b 2\nputt c\nput c 3\x1b[201~\r");
@@ -184,39 +183,34 @@ fn lines_that_are_pasted_together_run_up_to_a_mistake() {
 #[test]
 fn exit_code_of_a_script_says_whether_anything_failed() {
     let cluster = Cluster::start(1);
-    cluster.wait_until_ready();
-    let dropped = cluster.kv(&[], "begin\nput a 1\nputt a 2\ncommit\nput b 1\n");
-    assert_eq!(code(&dropped), Some(2), "{dropped:?}");
+    cluster.kv("").input("begin\nput a 1\nputt a 2\ncommit\nput b 1\n").exits(2);
     cluster.check_values(&[("a", None), ("b", Some("1"))]);
     // A "no" is an answer, and counts where it is the last one.
-    assert_eq!(code(&cluster.kv(&[], "get a\n# a remark\nput b 2\n")), Some(0));
-    assert_eq!(code(&cluster.kv(&[], "put b 3\nget a\n\n")), Some(1));
+    cluster.kv("").input("get a\n# a remark\nput b 2\n").exits(0);
+    cluster.kv("").input("put b 3\nget a\n\n").exits(1);
 
-    let stopped = cluster.kv(&["--stop-on-error"], "get a\nput a 1\nputt a 2\nput a 3\n");
-    assert_eq!(code(&stopped), Some(2), "{stopped:?}");
-    let said = String::from_utf8(stopped.stderr).unwrap();
-    assert!(said.contains("stopped at line 3"), "{said}");
+    cluster
+        .kv("--stop-on-error")
+        .input("get a\nput a 1\nputt a 2\nput a 3\n")
+        .exits(2)
+        .says("stopped at line 3");
     cluster.check_values(&[("a", Some("1"))]);
-    let stopped = cluster.kv(&["--stop-on-error"], "begin\nput a 7\nputt\ncommit\nput a 8\n");
-    assert_eq!(code(&stopped), Some(2), "{stopped:?}");
+    cluster.kv("--stop-on-error").input("begin\nput a 7\nputt\ncommit\nput a 8\n").exits(2);
     cluster.check_values(&[("a", Some("1"))]);
 }
 
 #[test]
 fn common_words_are_understood() {
     let cluster = Cluster::start(1);
-    cluster.wait_until_ready();
-    let printed = cluster.kv(&[], "set a 1\nset b 2\nls\ndel a\nrm b\nls\n");
-    assert_eq!(code(&printed), Some(0), "{printed:?}");
-    let printed = String::from_utf8(printed.stdout).unwrap();
+    let printed = cluster.kv("").input("set a 1\nset b 2\nls\ndel a\nrm b\nls\n").succeeds().stdout;
     let lines: Vec<_> = printed.lines().filter(|line| !line.starts_with("ok")).collect();
     assert_eq!(lines, ["a\t1", "b\t2", "deleted", "deleted"]);
 }
 
 /// Errors of usage as a program reads them.
 #[track_caller]
-fn check_objects(output: &Output, expected: &[&str]) {
-    let said = String::from_utf8(output.stderr.clone()).unwrap();
+fn check_objects(run: Run, expected: &[&str]) {
+    let said = run.exits(2).stderr;
     let errors: Vec<Json> =
         said.lines().map(|line| serde_json::from_str(line).expect(line)).collect();
     assert_eq!(errors.len(), expected.len(), "{said}");
@@ -225,28 +219,22 @@ fn check_objects(output: &Output, expected: &[&str]) {
         assert_eq!((&error["changed"], &error["exit_code"]), (&"nothing".into(), &2.into()));
         assert!(!error["next"].as_str().unwrap().is_empty(), "{error}");
     }
-    assert_eq!(code(output), Some(2));
 }
 
 #[test]
 fn errors_of_usage_are_objects_for_programs() {
-    let run = |args: &[&str]| build::kv().args(args).output().unwrap();
-    check_objects(&run(&["--output", "json", "putt", "a", "b"]), &["subcommand 'putt'"]);
-    check_objects(&run(&["put", "a", "--output=json"]), &["<VALUE>"]);
-    check_objects(
-        &run(&["--output", "json", "--endpoints", "a", "get", "b"]),
-        &["port is missing"],
-    );
     let cluster = Cluster::start(1);
+    check_objects(cluster.kv("--output json putt a b"), &["subcommand 'putt'"]);
+    check_objects(cluster.kv("put a --output=json"), &["<VALUE>"]);
+    check_objects(cluster.kv("--output json --endpoints a get b"), &["port is missing"]);
     let script = "putt a b\nput a 'b\nput a\ncommit\n";
-    let printed = cluster.kv(&["--output", "json"], script);
-    check_objects(&printed, &["subcommand 'putt'", "quote", "<VALUE>", "no transaction"]);
+    let run = cluster.kv("--output json").input(script);
+    check_objects(run, &["subcommand 'putt'", "quote", "<VALUE>", "no transaction"]);
 }
 
 #[test]
 fn endpoints_are_taken_as_people_write_them() {
     let cluster = Cluster::start(1);
-    cluster.wait_until_ready();
     let (here, nobody) = (cluster.endpoints(), format!("127.0.0.1:{}", ports::free(1)[0]));
     let lists = [
         format!("{nobody}, {here}"),
@@ -254,33 +242,29 @@ fn endpoints_are_taken_as_people_write_them() {
         format!("http://{here}/"),
         format!(" {here} ,"),
     ];
+    let put = || cluster.kv("put a 1").env("KV_ENDPOINTS", &nobody);
     for list in lists {
-        let put = build::kv().args(["--endpoints", &list, "put", "a", "1"]).output().unwrap();
-        assert!(put.status.success(), "{list:?}: {put:?}");
-        let put = build::kv().env("KV_ENDPOINTS", &list).args(["put", "a", "1"]).output().unwrap();
-        assert!(put.status.success(), "{list:?}: {put:?}");
+        put().args(["--endpoints", &list]).succeeds();
+        put().env("KV_ENDPOINTS", &list).succeeds();
     }
-    let twice = ["--endpoints", &nobody, "--endpoints", &here, "put", "a", "1"];
-    assert!(build::kv().args(twice).output().unwrap().status.success());
+    put().args(["--endpoints", &nobody, "--endpoints", &here]).succeeds();
 }
 
 #[test]
 fn write_on_a_locked_key_ends_as_never_begun() {
     let cluster = Cluster::start(1);
-    cluster.wait_until_ready();
     let mut holder = cluster.client().begin().unwrap();
     assert!(holder.get_for_update("a").unwrap().is_none());
-    let commands: [(&[&str], &str); 3] = [
-        (&["put", "a", "late"], "put timed out waiting"),
-        (&["cas", "--absent", "a", "late"], "cas timed out waiting"),
-        (&["batch"], "timed out waiting for a lock"),
-    ];
-    for (command, expected) in commands {
-        let printed = cluster.kv(&[&["--timeout", "2"], command].concat(), "put a late\n");
-        let said = String::from_utf8_lossy(&printed.stderr).into_owned();
-        assert_eq!(code(&printed), Some(5), "{said}");
-        assert!(said.contains(expected) && said.contains("Nothing was changed"), "{said}");
-    }
+    thread::scope(|scope| {
+        for (line, expected) in [
+            ("put a late", "put timed out waiting"),
+            ("cas --absent a late", "cas timed out waiting"),
+            ("batch", "timed out waiting for a lock"),
+        ] {
+            let run = cluster.kv("--timeout 4").line(line).input("put a late\n");
+            scope.spawn(move || run.exits(5).says(expected).says("Nothing was changed"));
+        }
+    });
     holder.rollback().unwrap();
     // Whatever still waited for the lock has had its turn when this one has.
     let mut next = cluster.client().begin().unwrap();

@@ -5,7 +5,7 @@
 //! timestamp below what was acknowledged, a reader that waits for a writer.
 
 use std::io::{BufRead as _, BufReader};
-use std::process::{Output, Stdio};
+use std::process::Stdio;
 use std::thread;
 
 use kv_client::ClientError;
@@ -14,17 +14,8 @@ use kv_core::client::CallError;
 use kv_core::id::Timestamp;
 use kv_core::op::{KeyRange, PageLimit, Row, Value};
 use kv_core::wire::Refusal;
-use kv_tests::build;
 use kv_tests::cluster::Cluster;
-use serde_json::{Value as Json, json};
-
-#[track_caller]
-fn check(output: &Output, code: i32, stdout: &str) -> String {
-    let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
-    assert_eq!(output.status.code(), Some(code), "{stderr}");
-    assert_eq!(String::from_utf8_lossy(&output.stdout), stdout, "{stderr}");
-    stderr
-}
+use serde_json::json;
 
 /// All rows of a range, in pages of so many.
 fn rows(snapshot: &Snapshot, range: impl Into<KeyRange>, rows: u32) -> Vec<Row> {
@@ -57,7 +48,7 @@ fn put_all(client: &Client, count: u32, value: &str) {
 #[test]
 fn a_snapshot_sees_one_moment_of_all_shards() {
     const COUNT: u32 = 200;
-    let cluster = Cluster::ready();
+    let cluster = Cluster::start(3);
     let client = cluster.client();
     put_all(&client, COUNT, "old");
     let snapshot = client.begin_read_only().unwrap();
@@ -87,7 +78,7 @@ fn a_snapshot_sees_one_moment_of_all_shards() {
 #[test]
 fn no_page_shows_a_part_of_a_transaction_and_no_reader_waits_for_a_writer() {
     const ROUNDS: u32 = 40;
-    let cluster = Cluster::ready();
+    let cluster = Cluster::start(3);
     let client = cluster.client();
     let balances = ["ann", "bob", "cy"].map(|name| format!("balance/{name}"));
     let set = |round: u32| {
@@ -97,9 +88,10 @@ fn no_page_shows_a_part_of_a_transaction_and_no_reader_waits_for_a_writer() {
     };
     set(0).unwrap();
     thread::scope(|scope| {
-        scope.spawn(|| (1..=ROUNDS).for_each(|round| set(round).unwrap()));
+        let writer = scope.spawn(|| (1..=ROUNDS).for_each(|round| set(round).unwrap()));
         let mut last = Timestamp(0);
         loop {
+            let was_finished = writer.is_finished();
             let snapshot = client.begin_read_only().unwrap();
             let rows = rows(&snapshot, KeyRange::prefix("balance/"), 2);
             let founds: Vec<_> = rows.iter().map(|row| &row.found).collect();
@@ -110,6 +102,7 @@ fn no_page_shows_a_part_of_a_transaction_and_no_reader_waits_for_a_writer() {
             if founds[0].value == Value::string(ROUNDS.to_string()) {
                 return;
             }
+            assert!(!was_finished, "the last round is visible");
         }
     });
     // Locks that stay do not keep a reader waiting.
@@ -122,7 +115,7 @@ fn no_page_shows_a_part_of_a_transaction_and_no_reader_waits_for_a_writer() {
 
 #[test]
 fn a_timestamp_that_was_not_issued_is_refused() {
-    let cluster = Cluster::ready();
+    let cluster = Cluster::start(3);
     let client = cluster.client();
     client.put("k", "v").unwrap();
     let future = client.begin_read_only_at(Timestamp(u64::MAX - 1));
@@ -136,28 +129,24 @@ fn a_timestamp_that_was_not_issued_is_refused() {
         assert!(matches!(refusal, Refusal::FutureTimestamp { .. }), "{refusal}");
         assert!(!error.is_retryable());
     }
-    let said = check(&cluster.kv(&["scan", "--at", "18446744073709551614"], ""), 2, "");
-    assert!(said.contains("is in the future"), "{said}");
-    assert!(said.contains("Nothing was changed. Set --at to a version"), "{said}");
+    let printed = cluster.kv("scan --at 18446744073709551614").exits(2).prints("");
+    printed.says("is in the future").says("Nothing was changed. Set --at to a version");
 }
 
 #[test]
 fn the_command_line_scans_in_text_and_in_json() {
-    let cluster = Cluster::ready();
+    let cluster = Cluster::start(1);
     let client = cluster.client();
     client.put("a/1", "one").unwrap();
     client.put("a/2", "two").unwrap();
     client.put("b", "three").unwrap();
-    check(&cluster.kv(&["scan"], ""), 0, "a/1\tone\na/2\ttwo\nb\tthree\n");
-    check(&cluster.kv(&["scan", "--prefix", "a/"], ""), 0, "a/1\tone\na/2\ttwo\n");
-    check(&cluster.kv(&["scan", "--from", "a/2", "--to", "b"], ""), 0, "a/2\ttwo\n");
-    check(&cluster.kv(&["scan", "--limit", "1"], ""), 0, "a/1\tone\n");
-    check(&cluster.kv(&["scan", "--prefix", "c"], ""), 0, "");
-    check(&cluster.kv(&[], "scan --prefix b\n"), 0, "b\tthree\n");
-    let output = cluster.kv(&["--output", "json", "scan", "--prefix", "a/"], "");
-    let printed = String::from_utf8(output.stdout).unwrap();
-    let printed: Vec<Json> =
-        printed.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
+    cluster.kv("scan").succeeds().prints("a/1\tone\na/2\ttwo\nb\tthree\n");
+    cluster.kv("scan --prefix a/").succeeds().prints("a/1\tone\na/2\ttwo\n");
+    cluster.kv("scan --from a/2 --to b").succeeds().prints("a/2\ttwo\n");
+    cluster.kv("scan --limit 1").succeeds().prints("a/1\tone\n");
+    cluster.kv("scan --prefix c").succeeds().prints("");
+    cluster.kv("").input("scan --prefix b\n").succeeds().prints("b\tthree\n");
+    let printed = cluster.kv("--output json scan --prefix a/").succeeds().json_lines();
     let values: Vec<_> = printed.iter().map(|row| (&row["key"], &row["value"])).collect();
     assert_eq!(values, [(&json!("a/1"), &json!("one")), (&json!("a/2"), &json!("two"))]);
     assert!(printed.iter().all(|row| row["version"].is_string()), "{printed:?}");
@@ -165,29 +154,27 @@ fn the_command_line_scans_in_text_and_in_json() {
 
 #[test]
 fn what_was_overwritten_is_read_at_its_version() {
-    let cluster = Cluster::ready();
+    let cluster = Cluster::start(1);
     let client = cluster.client();
     let version = client.put("price", "7").unwrap().to_string();
     client.put("price", "8").unwrap();
     client.put("later", "1").unwrap();
-    check(&cluster.kv(&["get", "price", "--at", &version], ""), 0, "7\n");
-    check(&cluster.kv(&["get", "later", "--at", &version], ""), 1, "");
-    check(&cluster.kv(&["scan", "--at", &version], ""), 0, "price\t7\n");
-    let output = cluster.kv(&["--output", "json", "scan", "--at", &version], "");
-    let printed: Json = serde_json::from_slice(&output.stdout).unwrap();
+    cluster.kv(&format!("get price --at {version}")).succeeds().prints("7\n");
+    cluster.kv(&format!("get later --at {version}")).exits(1).prints("");
+    cluster.kv(&format!("scan --at {version}")).succeeds().prints("price\t7\n");
+    let printed = cluster.kv(&format!("--output json scan --at {version}")).succeeds().json();
     assert_eq!(printed, json!({ "key": "price", "value": "7", "version": version }));
 }
 
 #[test]
 fn who_closes_the_pipe_has_seen_enough() {
-    let cluster = Cluster::ready();
+    let cluster = Cluster::start(1);
     let client = cluster.client();
     let value = "v".repeat(100_000);
     for at in 0..100 {
         client.put(format!("key{at:03}"), value.clone()).unwrap();
     }
-    let mut command = build::kv();
-    command.args(["--endpoints", &cluster.endpoints(), "scan"]);
+    let mut command = cluster.kv("scan").into_command();
     let mut scan = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
     let mut first = String::new();
     BufReader::new(scan.stdout.take().unwrap()).read_line(&mut first).unwrap();

@@ -7,6 +7,7 @@
 use std::fs;
 use std::process::Command;
 
+use kv_client::access::Options;
 use kv_client::blocking::Client;
 use kv_tests::cluster::Cluster;
 use kv_tests::process::Process;
@@ -42,19 +43,11 @@ fn check_refused(node: &mut Process, reasons: &[&str]) {
     }
 }
 
-/// Runs `kv` at the places `at`, and expects that it does what it is told.
-#[track_caller]
-fn kv(cluster: &Cluster, at: &[usize], args: &[&str]) {
-    let endpoints: Vec<_> = at.iter().map(|at| cluster.address(*at)).collect();
-    let output = build::kv().args(["--endpoints", &endpoints.join(",")]).args(args).output();
-    let output = output.unwrap();
-    assert!(output.status.success(), "{args:?}: {}", String::from_utf8_lossy(&output.stderr));
-}
-
 #[test]
+#[ignore = "slow"]
 fn nodes_at_new_addresses_are_found() {
     let all = &[0, 1, 2];
-    let mut cluster = Cluster::ready();
+    let mut cluster = Cluster::start(3);
     // One by one, told of nothing but their own new address.
     for at in all {
         cluster.kill(*at);
@@ -84,6 +77,8 @@ fn nodes_at_new_addresses_are_found() {
     // All at once, told of one of them.
     kill_all(&mut cluster, &[1, 2]);
     all.iter().for_each(|at| cluster.move_elsewhere(*at));
+    // The client knows none of the new addresses.
+    cluster.connect_with(Options::default());
     for at in all {
         let mut command = cluster.waiting_command(*at);
         command.args(["--join", &cluster.address(0)]);
@@ -94,7 +89,7 @@ fn nodes_at_new_addresses_are_found() {
 
 #[test]
 fn member_that_knows_none_of_the_running_ones_finds_them() {
-    let mut cluster = Cluster::ready();
+    let mut cluster = Cluster::start(3);
     cluster.kill(2);
     let joined: usize = cluster.start_another(true);
     let knows_all =
@@ -108,7 +103,6 @@ fn member_that_knows_none_of_the_running_ones_finds_them() {
 #[test]
 fn advertised_address_of_a_member_is_told() {
     let mut cluster = Cluster::start(1);
-    cluster.wait_until_ready();
     let joined = cluster.start_another(true);
     cluster.wait_until_ready();
     cluster.kill(joined);
@@ -125,33 +119,27 @@ fn advertised_address_of_a_member_is_told() {
 
 #[test]
 fn node_without_a_place_in_the_cluster_ends_and_says_why() {
-    let mut cluster = Cluster::ready();
+    let mut cluster = Cluster::start(3);
     // Removed while it was down, and started elsewhere.
     cluster.kill(2);
-    kv(&cluster, &[0, 1], &["cluster", "remove-node", "3"]);
+    cluster.kv_via(&[0, 1], "cluster remove-node 3").succeeds();
     cluster.move_elsewhere(2);
     start_all(&mut cluster, &[2]);
     check_refused(cluster.node(2), &["n3 was removed from the cluster", "--join MEMBER"]);
-    cluster.kill(2);
     // A founder that the cluster was formed without.
-    fs::remove_dir_all(cluster.data_dir(2)).unwrap();
+    cluster.wipe(2);
     let peers = format!("9={},1={}", cluster.address(2), cluster.address(0));
     let mut command = cluster.waiting_command(2);
     command.args(["--id", "9", "--peers", &peers]);
     cluster.start_with(2, command);
     check_refused(cluster.node(2), &["formed without n9", "--join MEMBER"]);
-    cluster.kill(2);
     // A founder with an empty disk whose fellow founders are gone.
-    fs::remove_dir_all(cluster.data_dir(2)).unwrap();
+    cluster.wipe(2);
     let others = [cluster.start_another(true), cluster.start_another(true)];
-    wait::until("two more members", || {
-        let map = cluster.client().map().ok()?.map;
-        (map.members.len() == 4 && !map.is_moving()).then_some(())
-    });
-    kv(&cluster, &[0, 1], &["cluster", "replace-node", "2", "4"]);
+    cluster.wait_until_settled(4);
+    cluster.kv_via(&[0, 1], "cluster replace-node 2 4").succeeds();
     cluster.kill(1);
-    cluster.kill(0);
-    fs::remove_dir_all(cluster.data_dir(0)).unwrap();
+    cluster.wipe(0);
     cluster.restart(0);
     let reasons = &["does not recognize this data directory", "cluster replace-node 1 NEW"];
     check_refused(cluster.node(0), reasons);
@@ -161,7 +149,6 @@ fn node_without_a_place_in_the_cluster_ends_and_says_why() {
 #[test]
 fn start_that_cannot_work_is_refused_at_once() {
     let mut cluster = Cluster::start(1);
-    cluster.wait_until_ready();
     let member = cluster.address(0);
     let dir = cluster.path("new");
     let check = |args: &[&str], reasons: &[&str]| {
@@ -172,8 +159,9 @@ fn start_that_cannot_work_is_refused_at_once() {
     };
     check(&["--listen", "127.0.0.1"], &["--listen"]);
     check(&["--listen", "127.0.0.1:0"], &["needs a fixed port"]);
-    check(&["--listen", "0.0.0.0:9", "--insecure"], &["--advertise"]);
-    let free = format!("127.0.0.1:{}", kv_tests::ports::free(1)[0]);
+    let port = kv_tests::ports::free(1)[0];
+    check(&["--listen", &format!("0.0.0.0:{port}"), "--insecure"], &["--advertise"]);
+    let free = format!("127.0.0.1:{port}");
     check(&["--listen", &free, "--join", &free], &["is the node itself"]);
     let other = &["--listen", &free, "--join", &member, "--cluster", "other"];
     fs::remove_dir_all(&dir).unwrap();

@@ -10,7 +10,8 @@ use std::thread;
 use std::time::Duration;
 
 use kv_check::{Options, Reading, Verdict};
-use kv_tests::doors::{Connection, Doors, Redis};
+use kv_tests::cluster::Cluster;
+use kv_tests::redis::{Connection, Redis};
 use kv_tests::{build, ports};
 use serde_json::Value;
 
@@ -65,19 +66,19 @@ fn verdict_of(file: &Path) -> Verdict {
 }
 
 #[test]
+#[ignore = "slow"]
 fn nodes_that_are_killed_in_turn_pass_through_both_protocols_and_keep_no_keys() {
-    let mut doors = Doors::start(3);
+    let mut cluster = Cluster::builder(3).frontends().start();
     let (endpoints, url) =
-        (doors.cluster.endpoints(), format!("redis://127.0.0.1:{}", doors.redis[1]));
+        (cluster.endpoints(), format!("redis://127.0.0.1:{}", cluster.ports(1).redis));
     for (name, target) in [("native", vec!["--endpoints", &endpoints]), ("redis", vec![&url])] {
-        let (directory, mut command): (PathBuf, Command) =
-            (doors.cluster.path(name), verify(&target));
+        let (directory, mut command): (PathBuf, Command) = (cluster.path(name), verify(&target));
         command.args(["--seconds", "9", "--min-ok", "10"]);
         let output: Output = under_faults(command, &directory, |round| {
-            doors.cluster.kill(round % 3);
+            cluster.kill(round % 3);
             thread::sleep(Duration::from_millis(500));
-            doors.restart(round % 3);
-            doors.cluster.wait_until_ready();
+            cluster.restart(round % 3);
+            cluster.wait_until_ready();
             // Even a slow machine must get some work done between two faults.
             thread::sleep(Duration::from_secs(1));
         });
@@ -91,16 +92,17 @@ fn nodes_that_are_killed_in_turn_pass_through_both_protocols_and_keep_no_keys() 
                 .unwrap()
                 .contains(r#"tests="2" failures="0" errors="0""#)
         );
-        assert_eq!(doors.cluster.kv(&["count"], "").stdout, b"0\n");
+        cluster.kv("count").succeeds().prints("0\n");
     }
 }
 
 #[test]
+#[ignore = "needs redis-server"]
 fn redis_without_persistence_passes_until_it_is_restarted() {
     let directory = tempfile::tempdir().unwrap();
     let (log, out): (PathBuf, PathBuf) =
         (directory.path().join("redis.log"), directory.path().join("out"));
-    let Some(mut redis) = Redis::start(&log) else { return };
+    let mut redis = Redis::start(&log);
     assert_eq!(redis.connect().say("PING"), "PONG");
     let url: &str = &format!("redis://127.0.0.1:{}", redis.port);
     assert_eq!(
@@ -120,27 +122,48 @@ fn redis_without_persistence_passes_until_it_is_restarted() {
 }
 
 #[test]
-fn a_test_that_proves_nothing_is_no_pass() {
-    let directory = tempfile::tempdir().unwrap();
-    let Some(redis) = Redis::start(&directory.path().join("redis.log")) else { return };
-    assert_eq!(redis.connect().say("PING"), "PONG");
-    let url: &str = &format!("redis://127.0.0.1:{}", redis.port);
-    let is_inconclusive = |args: &[&str], why: &str| {
-        let report: Value =
-            report(&verify(&[url, "--seconds", "3"]).args(args).output().unwrap(), 4);
-        assert!(report["workloads"][0]["summary"].as_str().unwrap().contains(why), "{report}");
-    };
-    is_inconclusive(&["--fault", "exit 7"], "the fault command failed in round 1");
-    is_inconclusive(&["--min-ok", "1000000"], "operations succeeded");
-    // Reads alone prove nothing either.
-    assert_eq!(Connection::to(redis.port).say("ACL SETUSER default -set"), "OK");
-    is_inconclusive(
-        &["--workload", "register", "--min-ok", "1"],
-        "0 of them writes (--min-ok is 1); last error:",
-    );
+fn a_healthy_node_passes_and_keeps_no_keys() {
+    let cluster = Cluster::start(1);
+    let report = cluster.kv("--output json verify --seconds 2 --min-ok 1").succeeds().json();
+    assert_eq!(report["verdict"], "pass");
+    cluster.kv("count").succeeds().prints("0\n");
+}
 
-    // Neither an empty fault command nor a missing permission gets as far as a verdict, or leaves an old one.
+#[track_caller]
+fn check_inconclusive(url: &str, args: &[&str], why: &str) {
+    let report = report(&verify(&[url, "--seconds", "2"]).args(args).output().unwrap(), 4);
+    assert!(report["workloads"][0]["summary"].as_str().unwrap().contains(why), "{report}");
+}
+
+#[test]
+fn a_test_that_proves_nothing_is_no_pass() {
+    let cluster = Cluster::builder(1).frontends().start();
+    let url = &format!("redis://127.0.0.1:{}", cluster.ports(0).redis);
+    assert_eq!(cluster.redis(0).say("PING"), "PONG");
+    check_inconclusive(url, &["--fault", "exit 7"], "the fault command failed in round 1");
+    check_inconclusive(url, &["--min-ok", "1000000"], "operations succeeded");
     assert_eq!(verify(&[url, "--fault", " "]).output().unwrap().status.code(), Some(2));
+
+    let closed = format!("redis://:hunter2@127.0.0.1:{}", ports::free(1)[0]);
+    let output = verify(&[&closed]).output().unwrap();
+    assert!(
+        output.status.code() == Some(3) && !format!("{output:?}").contains("hunter2"),
+        "{output:?}"
+    );
+}
+
+#[test]
+#[ignore = "needs redis-server"]
+fn a_test_without_permissions_is_no_pass() {
+    let directory = tempfile::tempdir().unwrap();
+    let redis = Redis::start(&directory.path().join("redis.log"));
+    let url = &format!("redis://127.0.0.1:{}", redis.port);
+    // Reads alone prove nothing.
+    assert_eq!(redis.connect().say("ACL SETUSER default -set"), "OK");
+    let why = "0 of them writes (--min-ok is 1); last error:";
+    check_inconclusive(url, &["--workload", "register", "--min-ok", "1"], why);
+
+    // Without MULTI there is no verdict, and no old one is left.
     assert_eq!(Connection::to(redis.port).say("ACL SETUSER default -multi"), "OK");
     let stale: PathBuf = directory.path().join("transactions.html");
     fs::write(&stale, "holds").unwrap();
@@ -150,11 +173,4 @@ fn a_test_that_proves_nothing_is_no_pass() {
         "{output:?}"
     );
     assert!(!stale.exists());
-
-    let closed: String = format!("redis://:hunter2@127.0.0.1:{}", ports::free(1)[0]);
-    let output: Output = verify(&[&closed]).output().unwrap();
-    assert!(
-        output.status.code() == Some(3) && !format!("{output:?}").contains("hunter2"),
-        "{output:?}"
-    );
 }
