@@ -4,122 +4,109 @@ use std::fs;
 use std::process::{Command, Stdio};
 
 use kv_tests::cluster::Cluster;
-use kv_tests::{build, wait};
+use kv_tests::process::{Process, wrapped};
+use kv_tests::wait;
 
-use super::{kv, log};
-use crate::observed::has;
+use super::log;
 
 #[test]
 fn dropped_keyspace_comes_back_until_it_is_purged_or_its_retention_ends() {
-    let cluster = Cluster::raised(1);
+    let cluster = Cluster::start(1);
     for kind in ["", " --eventual"] {
         let script = format!(
             "keyspace create a{kind}\nuse a\nsets add k x y\nkeyspace drop a\nkeyspace create a\n"
         );
-        kv(&cluster, "--stop-on-error", &script, 0);
-        assert_eq!(kv(&cluster, "--keyspace a count", "", 0), "0\n");
-        assert!(kv(&cluster, "keyspace undrop a", "", 2).contains("exists already"));
-        kv(&cluster, "keyspace undrop a --as b", "", 0);
-        assert_eq!(kv(&cluster, "--keyspace b sets members k", "", 0), "x\ny\n");
-        kv(
-            &cluster,
-            "--stop-on-error",
-            "keyspace drop a\nkeyspace drop a --purge\nkeyspace drop b --purge\n",
-            0,
-        );
+        cluster.kv("--stop-on-error").input(&script).succeeds();
+        assert_eq!(cluster.kv("--keyspace a count").succeeds().all(), "0\n");
+        cluster.kv("keyspace undrop a").exits(2).says("exists already");
+        cluster.kv("keyspace undrop a --as b").succeeds();
+        assert_eq!(cluster.kv("--keyspace b sets members k").succeeds().all(), "x\ny\n");
+        cluster
+            .kv("--stop-on-error")
+            .input("keyspace drop a\nkeyspace drop a --purge\nkeyspace drop b --purge\n")
+            .succeeds();
         for name in ["a", "b"] {
-            kv(&cluster, &format!("keyspace undrop {name}"), "", 2);
+            cluster.kv(&format!("keyspace undrop {name}")).exits(2);
         }
     }
-    kv(&cluster, "keyspace create brief --retention 1s", "", 0);
+    cluster.kv("keyspace create brief --retention 1s").succeeds();
     let open = cluster.client().keyspace("brief").unwrap();
-    kv(&cluster, "keyspace drop brief", "", 0);
-    assert!(open.put("k", "v").is_err() && !kv(&cluster, "keyspace list", "", 0).contains("brief"));
+    cluster.kv("keyspace drop brief").succeeds();
+    assert!(open.put("k", "v").is_err());
+    assert!(!cluster.kv("keyspace list").succeeds().all().contains("brief"));
     wait::until("the end of the retention", || {
         log(&cluster, 0).find("keyspace 'brief' is dropped permanently")
     });
-    kv(&cluster, "keyspace undrop brief", "", 2);
+    cluster.kv("keyspace undrop brief").exits(2);
     assert!(
         ["keyspace 'a' is dropped;", "was restored as 'b'"]
             .iter()
             .all(|it| log(&cluster, 0).contains(it))
     );
-    kv(&cluster, "keyspace create ..", "", 2);
+    cluster.kv("keyspace create ..").exits(2);
 }
 
 #[test]
 fn import_finds_conflicts_of_types_before_it_stores_anything() {
-    let cluster = Cluster::raised(1);
-    kv(&cluster, "--stop-on-error", "SET text 1\nkv keyspace create e --eventual\n", 0);
+    let cluster = Cluster::start(1);
+    cluster.kv("--stop-on-error").input("SET text 1\nkv keyspace create e --eventual\n").succeeds();
     for (keyspace, lines) in
         [("default", "z,1,set,\nz,2,hash,f"), ("default", "text,1,set,"), ("e", "z,1,list,0")]
     {
         for option in ["", " --dry-run"] {
             let file = format!("key,value,type,field\nok,1,,\n{lines}\n");
-            assert!(
-                kv(&cluster, &format!("--keyspace {keyspace} import -{option}"), &file, 2)
-                    .contains("record ")
-            );
+            cluster
+                .kv(&format!("--keyspace {keyspace} import -{option}"))
+                .input(&file)
+                .exits(2)
+                .says("record ");
         }
-        kv(&cluster, &format!("--keyspace {keyspace} get ok"), "", 1);
+        cluster.kv(&format!("--keyspace {keyspace} get ok")).exits(1);
     }
     let scan = r#"{"expires_at_ms":9000000000000,"key":"s","type":"string","value":"1","version":"7"}
                   {"at":"9","count":1,"done":true}"#;
-    kv(&cluster, "import -", scan, 0);
-    assert!(kv(&cluster, "export --prefix s", "", 0).contains("2255-03-14"));
-    assert!(kv(&cluster, "import -", "", 0).contains("warning: standard input has no records"));
-    assert!(kv(&cluster, "import x\x1b[31m\ny", "", 2).contains(r"$'x\x1b[31m\ny'"));
-    assert!(
-        kv(&cluster, &format!("export {}", cluster.path("t.tsv").display()), "", 0)
-            .contains("writing JSON lines")
-    );
-    assert!(kv(&cluster, "put k v --ttl 5M", "", 0).contains("means months"));
-    assert!(kv(&cluster, "", "put k v --ttl 1y\nttl k\n", 0).contains("365days "));
+    cluster.kv("import -").input(scan).succeeds();
+    cluster.kv("export --prefix s").succeeds().says("2255-03-14");
+    cluster.kv("import -").succeeds().says("warning: standard input has no records");
+    cluster.kv("import").arg("x\x1b[31m\ny").exits(2).says(r"$'x\x1b[31m\ny'");
+    cluster.kv("export t.tsv").succeeds().says("writing JSON lines");
+    cluster.kv("put k v --ttl 5M").succeeds().says("means months");
+    cluster.kv("").input("put k v --ttl 1y\nttl k\n").succeeds().says("365days ");
 }
 
 #[test]
 fn backup_goes_through_pipes() {
-    let (from, to) = (Cluster::raised(1), Cluster::raised(1));
-    kv(&from, "put k v", "", 0);
-    let mut backup = build::kv()
-        .args(["--endpoints", &from.endpoints(), "backup", "-"])
-        .stdout(Stdio::piped())
-        .spawn()
-        .unwrap();
-    let restore = build::kv()
-        .args(["--endpoints", &to.endpoints(), "restore", "-"])
-        .stdin(backup.stdout.take().unwrap())
-        .output();
+    let (from, to) = (Cluster::start(1), Cluster::start(1));
+    from.kv("put k v").succeeds();
+    let mut backup = from.kv("backup -").into_command().stdout(Stdio::piped()).spawn().unwrap();
+    let restore = to.kv("restore -").into_command().stdin(backup.stdout.take().unwrap()).output();
     assert!(backup.wait().unwrap().success(), "{restore:?}");
     to.check_values(&[("k", Some("v"))]);
 }
 
 #[test]
+#[ignore = "needs strace"]
 fn file_is_complete_and_durable_or_absent_and_replaces_none_that_came_meanwhile() {
-    if !has("strace") {
-        return;
-    }
-    let cluster = Cluster::raised(1);
+    let cluster = Cluster::builder(1).on_disk().start();
     let traced = |injection: &str, line: &str| {
-        let mut command = Command::new("strace");
-        command.args(["-f", "-o", "/dev/null", "-e", injection]).arg(build::kv().get_program());
-        command
-            .args(["--endpoints", &cluster.endpoints()])
-            .args(line.split(' '))
-            .current_dir(cluster.path(""));
-        command.stderr(Stdio::null()).spawn().unwrap()
+        let mut strace = Command::new("strace");
+        strace.args(["-D", "-f", "-o", "/dev/null", "-e", injection]);
+        Process::start(wrapped(strace, &cluster.kv(line).into_command()), &cluster.path("kv.log"))
     };
-    let code = traced("inject=fsync:error=EIO:when=2", "backup one.kvb").wait().unwrap().code();
+    let code = traced("inject=fsync:error=EIO:when=2", "backup one.kvb").wait().code();
     assert_eq!((code, cluster.path("one.kvb").exists()), (Some(2), false));
-    let mut export = traced("inject=fsync:delay_exit=2000000:when=1", "export f.csv");
+    let mut export = traced("inject=fsync:signal=STOP:when=1", "export f.csv");
     let is_partial =
         |entry: fs::DirEntry| entry.path().extension().is_some_and(|it| it == "partial");
     wait::until("the export", || {
         fs::read_dir(cluster.path("")).ok()?.flatten().any(is_partial).then_some(())
     });
     fs::write(cluster.path("f.csv"), "mine").unwrap();
-    assert_eq!(
-        (export.wait().unwrap().code(), fs::read(cluster.path("f.csv")).unwrap()),
-        (Some(2), b"mine".into())
-    );
+    // The export may not have stopped yet, so one signal is not enough.
+    let status = wait::until("the end of the export", || {
+        export.send_signal("CONT");
+        export.child().try_wait().unwrap()
+    });
+    assert_eq!(status.code(), Some(2));
+    assert_eq!(fs::read(cluster.path("f.csv")).unwrap(), b"mine");
 }

@@ -8,16 +8,13 @@ use std::process::Command;
 
 use kv_tests::cluster::Cluster;
 use kv_tests::process::Process;
+use kv_tests::run::Run;
 use kv_tests::{build, ports, wait};
 
-use super::{kv, log};
-
-fn run(command: &mut Command) {
-    assert!(command.status().unwrap().success());
-}
+use super::log;
 
 fn copy(from: &Path, to: &Path) {
-    run(Command::new("cp").arg("-a").args([from, to]));
+    Run::new(Command::new("cp")).arg("-a").args([from, to]).succeeds();
 }
 
 fn put_many(cluster: &Cluster) {
@@ -32,7 +29,7 @@ fn check_refused(mut process: Process) {
 
 #[test]
 fn copy_beside_its_original_is_refused_for_good_and_named() {
-    let mut cluster = Cluster::ready();
+    let mut cluster = Cluster::start(3);
     cluster.stop(2);
     copy(&cluster.data_dir(2), &cluster.path("copy"));
     cluster.restart(2);
@@ -47,7 +44,7 @@ fn copy_beside_its_original_is_refused_for_good_and_named() {
     };
     check_refused(start(&cluster));
     let named = format!("a copy of the data directory of n3 was started at {address}");
-    assert!(kv(&cluster, "doctor", "", 1).contains(&named));
+    cluster.kv("doctor").exits(1).says(&named);
     wait::until("a word in a log", || {
         (log(&cluster, 0) + &log(&cluster, 1)).find("rejected a second process of n3")
     });
@@ -55,17 +52,17 @@ fn copy_beside_its_original_is_refused_for_good_and_named() {
     (0..3).for_each(|at| cluster.kill(at));
     check_refused(start(&cluster));
     (0..3).for_each(|at| cluster.restart(at));
-    assert_eq!(kv(&cluster, "count", "", 0), "20\n");
+    assert_eq!(cluster.kv("count").succeeds().all(), "20\n");
 }
 
 #[test]
 fn snapshot_of_a_running_node_cannot_outvote_the_member_that_knows_better() {
-    let mut cluster = Cluster::ready();
-    let (data, id) = (cluster.data_dir(2), cluster.node(2).child().id().to_string());
+    let mut cluster = Cluster::start(3);
+    let data = cluster.data_dir(2);
     cluster.stop(1);
-    run(Command::new("kill").args(["-STOP", &id]));
+    cluster.node(2).send_signal("STOP");
     copy(&data, &cluster.path("snapshot"));
-    run(Command::new("kill").args(["-CONT", &id]));
+    cluster.node(2).send_signal("CONT");
     put_many(&cluster);
     cluster.kill(2);
     // The witness must remember it over a restart.
@@ -76,5 +73,5 @@ fn snapshot_of_a_running_node_cannot_outvote_the_member_that_knows_better() {
     let stale = Process::start(cluster.command(2), &cluster.path("stale.log"));
     cluster.restart(1);
     check_refused(stale);
-    assert_eq!(kv(&cluster, "count", "", 0), "20\n");
+    assert_eq!(cluster.kv("count").succeeds().all(), "20\n");
 }

@@ -10,27 +10,26 @@ use std::time::{Duration, Instant};
 
 use kv_client::values::Ttl;
 use kv_tests::cluster::Cluster;
-use kv_tests::doors::Doors;
-use kv_tests::{ports, wait};
+use kv_tests::process::wrapped;
+use kv_tests::run::Run;
+use kv_tests::wait;
 
-use super::{kv, log};
-use crate::observed::{get, has};
+use super::log;
+use crate::observed::get;
 
-/// A program that runs a command.
-fn wrapped(words: &[&str], inner: &Command) -> Command {
-    let mut command = Command::new(words[0]);
-    command.args(&words[1..]).arg(inner.get_program()).args(inner.get_args());
-    command
+/// Makes a shell script run `command`, which it gets as `"$@"`.
+fn in_shell(script: &str, command: &Command) -> Command {
+    let mut shell = Command::new("bash");
+    shell.args(["-ec", script, "bash"]);
+    wrapped(shell, command)
 }
 
 #[test]
 fn log_that_nobody_reads_loses_messages_and_holds_up_nothing() {
-    let (mut cluster, admin) = (Cluster::prepare(1), format!("127.0.0.1:{}", ports::free(1)[0]));
+    let mut cluster = Cluster::builder(1).frontends().prepare();
+    let admin = format!("127.0.0.1:{}", cluster.ports(0).admin);
     let (reader, writer) = std::io::pipe().unwrap();
-    let mut command = wrapped(
-        &["sh", "-c", "exec \"$@\" 2>&1", "sh"],
-        cluster.command(0).args(["--admin", &admin]),
-    );
+    let mut command = in_shell(r#"exec "$@" 2>&1"#, &cluster.command(0));
     command.env("RUST_LOG", "debug").stdout(writer);
     cluster.start_with(0, command);
     // Each request of a user is a message.
@@ -47,7 +46,7 @@ fn log_that_nobody_reads_loses_messages_and_holds_up_nothing() {
 
 #[test]
 fn hangup_opens_the_log_anew_and_only_the_owner_can_read_the_data() {
-    let mut cluster = Cluster::prepare(1);
+    let mut cluster = Cluster::builder(1).prepare();
     let (file, data, mut command) =
         (cluster.path("own.log"), cluster.data_dir(0), cluster.command(0));
     fs::create_dir(&data)
@@ -57,13 +56,7 @@ fn hangup_opens_the_log_anew_and_only_the_owner_can_read_the_data() {
     cluster.start_with(0, command);
     cluster.wait_until_ready();
     fs::rename(&file, cluster.path("moved.log")).unwrap();
-    assert!(
-        Command::new("kill")
-            .args(["-HUP", &cluster.node(0).child().id().to_string()])
-            .status()
-            .unwrap()
-            .success()
-    );
+    cluster.node(0).send_signal("HUP");
     wait::until("a new log", || fs::read_to_string(&file).ok()?.find("SIGHUP"));
     cluster.client().put("k", "v").unwrap();
     cluster.stop(0);
@@ -75,49 +68,42 @@ fn hangup_opens_the_log_anew_and_only_the_owner_can_read_the_data() {
 #[test]
 fn silent_connections_to_all_ports_keep_no_probe_out() {
     for files in [64, 1_024] {
-        let mut doors = Doors::prepare(1);
-        let [redis, http, admin] =
-            [&doors.redis, &doors.http, &doors.admin].map(|it| format!("127.0.0.1:{}", it[0]));
-        let mut inner = doors.cluster.command(0);
-        inner.args(["--redis", &redis, "--http", &http, "--admin", &admin]);
-        doors.cluster.start_with(0, wrapped(&["prlimit", &format!("--nofile={files}")], &inner));
-        doors.cluster.wait_until_ready();
-        let ports = [redis, http, doors.cluster.address(0), admin.clone()];
-        let _silent: Vec<TcpStream> = ports
-            .iter()
-            .flat_map(|it| (0..100).map(move |_| TcpStream::connect(it).unwrap()))
-            .collect();
+        let mut cluster = Cluster::builder(1).frontends().prepare();
+        let script = format!(r#"ulimit -n {files}; exec "$@""#);
+        cluster.start_with(0, in_shell(&script, &cluster.command(0)));
+        cluster.wait_until_ready();
+        let ports = cluster.ports(0);
+        let _silent: Vec<TcpStream> =
+            [ports.redis, ports.http, ports.etcd, ports.native, ports.admin]
+                .into_iter()
+                .flat_map(|port| {
+                    (0..100).map(move |_| TcpStream::connect(("127.0.0.1", port)).unwrap())
+                })
+                .collect();
+        let admin = format!("127.0.0.1:{}", ports.admin);
         assert!(get(&admin, "/livez").is_some(), "{files} files");
-        kv(&doors.cluster, "put k v", "", 0);
+        cluster.kv("put k v").succeeds();
     }
 }
 
 #[test]
+#[ignore = "needs faketime"]
 fn one_clock_that_is_an_hour_off_changes_no_lifetime() {
-    if !has("faketime") {
-        return;
-    }
     // The program would stand between the test and the node, so only its library is taken.
-    let library = Command::new("faketime")
-        .args(["-m", "-f", "+0", "printenv", "LD_PRELOAD"])
-        .output()
-        .unwrap()
-        .stdout;
+    let library =
+        Run::new(Command::new("faketime")).line("-m -f +0 printenv LD_PRELOAD").succeeds().stdout;
     let check = |wrong: usize, offset: &str| {
-        let mut cluster = Cluster::prepare(3);
+        let mut cluster = Cluster::builder(3).prepare();
         for at in 0..3 {
             let mut command = cluster.command(at);
             if at == wrong {
-                command
-                    .env("LD_PRELOAD", String::from_utf8_lossy(&library).trim())
-                    .env("FAKETIME", offset);
+                command.env("LD_PRELOAD", library.trim()).env("FAKETIME", offset);
                 command.env("FAKETIME_DONT_FAKE_MONOTONIC", "1");
             }
             cluster.start_with(at, command);
         }
         cluster.wait_until_ready();
-        kv(&cluster, "cluster upgrade", "", 0);
-        kv(&cluster, &format!("cluster transfer-leader s0 n{}", wrong + 1), "", 0);
+        cluster.kv(&format!("cluster transfer-leader s0 n{}", wrong + 1)).succeeds();
         let (client, life) = (cluster.client(), Duration::from_secs(600));
         let put = |number: u32| {
             let began = Instant::now();

@@ -14,7 +14,7 @@ use kv_tests::process::Process;
 use kv_tests::raw::{Raw, client_hello};
 use kv_tests::{build, ports, wait};
 
-use super::{add_root, kv, unreplicated};
+use super::{add_root, unreplicated};
 
 /// Salvages the directory of the first node. Returns the warnings, and a new cluster with the keys.
 fn salvage(lost: &Cluster) -> (String, Cluster) {
@@ -26,12 +26,11 @@ fn salvage(lost: &Cluster) -> (String, Cluster) {
         fs::read_to_string(lost.path("said")).ok().filter(|it| it.contains("kvb"))
     });
     let line = said.lines().last().unwrap().split_whitespace().skip(1);
-    let output = build::kv().args(line).current_dir(lost.path("")).output().unwrap();
-    assert!(output.status.success() && output.stderr.is_empty(), "{output:?}");
+    assert_eq!(lost.kv("").args(line).succeeds().stderr, "");
     assert!(Client::connect(vec![format!("127.0.0.1:{port}")]).unwrap().put("k", "v").is_err());
     assert!(process.signal("INT").success());
-    let new = Cluster::raised(1);
-    kv(&new, &format!("restore {}", lost.path("salvaged.kvb").display()), "", 0);
+    let new = Cluster::start(1);
+    new.kv(&format!("restore {}", lost.path("salvaged.kvb").display())).succeeds();
     (said, new)
 }
 
@@ -88,16 +87,16 @@ fn prepare(cluster: &Cluster, [key, anchor_key]: [&'static str; 2], commits: boo
 
 #[test]
 fn one_directory_of_three_gives_all_types_and_keyspaces_and_whole_transactions() {
-    let mut lost = Cluster::raised(3);
+    let mut lost = Cluster::start(3);
     // The survivor has every write, because none is acknowledged without it.
     lost.kill(2);
     let script = "put plain 1\nput brief 2 --ttl 1h\nlist push-back queue a b\nkeyspace create shop\n\
                   keyspace create visits --eventual\nuse shop\nhash set user name Ann\n\
                       use visits\nsets add online ann\n";
-    kv(&lost, "--stop-on-error --quorum 2 --timeout 30", script, 0);
+    lost.kv("--stop-on-error --quorum 2 --timeout 30").input(script).succeeds();
     let export = |cluster: &Cluster| {
         ["default", "shop", "visits"]
-            .map(|it| kv(cluster, &format!("--keyspace {it} export"), "", 0))
+            .map(|it| cluster.kv(&format!("--keyspace {it} export")).succeeds().all())
     };
     let before = export(&lost);
     prepare(&lost, ["c1", "c2"], true);
@@ -107,20 +106,14 @@ fn one_directory_of_three_gives_all_types_and_keyspaces_and_whole_transactions()
     let (said, new) = salvage(&lost);
     assert!(said.contains("1 committed, 1 aborted") && !said.contains("ALL KEYS"), "{said}");
     new.check_values(&[("c1", Some("prepared")), ("c2", Some("prepared")), ("undecided", None)]);
-    kv(&new, "delete c1 c2", "", 0);
+    new.kv("delete c1 c2").succeeds();
     assert_eq!(export(&new), before);
     assert_eq!(fs::read(lost.data_dir(0).join("RUNS")).unwrap(), identity);
 }
 
 #[test]
 fn shards_that_the_survivor_did_not_hold_are_named() {
-    let mut lost = Cluster::prepare(3);
-    for at in 0..3 {
-        let mut command = lost.command(at);
-        command.args(["--replicas", "1"]);
-        lost.start_with(at, command);
-    }
-    lost.wait_until_ready();
+    let mut lost = Cluster::builder(3).options(&["--replicas", "1"]).start();
     let keys: Vec<String> = (0..100).map(|number| format!("k{number:02}")).collect();
     keys.iter().for_each(|key| _ = lost.client().put(key.clone(), "v").unwrap());
     let held: Vec<ShardId> = lost.status(0).unwrap().shards.iter().map(|it| it.shard).collect();
@@ -130,15 +123,18 @@ fn shards_that_the_survivor_did_not_hold_are_named() {
         (1..=16).map(ShardId).filter(|it| !held.contains(it)).map(|it| it.to_string()).collect();
     assert!(said.contains(&format!("ALL KEYS of {} are missing", missing.join(", "))), "{said}");
     let kept = keys.iter().filter(|key| held.contains(&shard_of(&Key::new((*key).clone()), 16)));
-    assert_eq!(kv(&new, "keys", "", 0), kept.map(|key| format!("{key}\n")).collect::<String>());
+    assert_eq!(
+        new.kv("keys").succeeds().all(),
+        kept.map(|key| format!("{key}\n")).collect::<String>()
+    );
 }
 
 #[test]
 fn a_cluster_with_authentication_is_served_only_with_the_token_of_this_run() {
     // One of the two nodes has no replica of the meta group, which holds the users.
-    let mut lost: Cluster = unreplicated().0.cluster;
+    let (mut lost, _) = unreplicated();
     let root: String = add_root(&lost);
-    kv(&lost, &format!("{root} role revoke anonymous"), "", 0);
+    lost.kv(&format!("{root} role revoke anonymous")).succeeds();
     (0..2).for_each(|at| lost.stop(at));
     let mut token: String = "kvt_wrong".into();
     for at in 0..2 {
@@ -149,21 +145,16 @@ fn a_cluster_with_authentication_is_served_only_with_the_token_of_this_run() {
         let process = Process::start_with_output(command, &lost.path(&format!("salvage-{at}")));
         let said: String =
             wait::until("the command", || Some(process.log()).filter(|log| log.contains("kvb")));
-        let run = |verb: &str, token: &str| {
-            let words = ["--endpoints", &format!("127.0.0.1:{port}"), verb, "-"];
-            build::kv().args(words).env("KV_TOKEN", token).output().unwrap().status.code()
+        let run = |line: &str, token: &str| {
+            lost.kv(line).env("KV_ENDPOINTS", format!("127.0.0.1:{port}")).env("KV_TOKEN", token)
         };
-        assert_eq!([run("export", ""), run("backup", &token)], [Some(2); 2]);
+        run("export -", "").exits(2);
+        run("backup -", &token).exits(2);
         token =
             said.split_whitespace().find_map(|word| word.strip_prefix("KV_TOKEN=")).unwrap().into();
-        assert_eq!([run("export", &token), run("backup", &token)], [Some(0); 2]);
-        let list = ["--endpoints", &format!("127.0.0.1:{port}"), "user", "list"];
-        let users: Vec<u8> =
-            build::kv().args(list).env("KV_TOKEN", &token).output().unwrap().stdout;
-        assert!(
-            String::from_utf8_lossy(&users).contains("root"),
-            "a backup of node {at} has the users"
-        );
+        run("export -", &token).succeeds();
+        run("backup -", &token).succeeds();
+        run("user list", &token).succeeds().says("root");
         let copy = fs::read_dir(&work).unwrap().next().unwrap().unwrap();
         assert_eq!(copy.metadata().unwrap().permissions().mode() & 0o077, 0);
     }

@@ -3,8 +3,9 @@
 use kv_client::values::ErrorKind;
 use kv_client::{Expect, Timestamp};
 use kv_tests::cluster::Cluster;
+use kv_tests::run::Printed;
 
-use super::{kv, start, wait_for};
+use super::{start, wait_for};
 
 /// Commands with their input. Each one changes the data that the earlier ones leave.
 const WRITES: [(&str, &str); 22] = [
@@ -34,32 +35,32 @@ const WRITES: [(&str, &str); 22] = [
 
 #[test]
 fn every_write_needs_the_current_token() {
-    let cluster = Cluster::raised(1);
+    let cluster = Cluster::start(1);
     let holder = start(&cluster, "holder", "lock job --ttl 1h", &[]);
     wait_for(&holder, "\n");
     let token: u64 = holder.log().trim().parse().unwrap();
     let run = |line: &str, input: &str, token: u64, code: i32| {
         let [line, input] =
             [line, input].map(|text| text.replace("GUARD", &format!("--guard job:{token}")));
-        kv(&cluster, &line, &input, code)
+        cluster.kv(&line).input(input).exits(code)
     };
-    let data = || String::from_utf8(cluster.kv(&["export"], "").stdout).unwrap();
+    let data = || Printed::from(&cluster.kv("export").output()).stdout;
     for (line, input) in WRITES {
-        let before: String = data();
-        assert!(run(line, input, token - 1, 1).contains("does not hold the lock 'job'"), "{line}");
+        let before = data();
+        run(line, input, token - 1, 1).says("does not hold the lock 'job'");
         assert_eq!(data(), before, "{line}");
         run(line, input, token, 0);
         assert_ne!(data(), before, "{line}");
     }
 
-    kv(&cluster, "keyspace create loose --eventual", "", 0);
+    cluster.kv("keyspace create loose --eventual").succeeds();
     for line in [
         "--keyspace loose put a 1 GUARD",
         "keyspace drop loose GUARD",
         "feed on GUARD",
         "restore x GUARD",
     ] {
-        assert!(run(line, "", token, 2).contains("cannot guard"), "{line}");
+        run(line, "", token, 2).says("cannot guard");
     }
 
     let client = cluster.client();

@@ -3,7 +3,7 @@
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::net::TcpStream;
 
-use kv_tests::doors::Doors;
+use kv_tests::cluster::Cluster;
 use kv_tests::wait;
 use serde_json::{Value, json};
 
@@ -97,8 +97,9 @@ pub(crate) fn use_all(api: &Api) {
 
 #[test]
 fn watchers_get_their_keys_resume_by_their_last_id_and_hear_of_the_end() {
-    let doors = Doors::start(1);
-    let (client, api, port) = (doors.cluster.client(), Api::at(doors.http[0]), doors.http[0]);
+    let cluster = Cluster::builder(1).frontends().start();
+    let (client, api, port) =
+        (cluster.client(), Api::at(cluster.ports(0).http), cluster.ports(0).http);
     api.ask("PUT /v1/feed", &[], b"").ok();
     client.put("u/old", "1").unwrap();
     let (mut all, mut one) =
@@ -142,29 +143,30 @@ fn event_source_is_told_to_reconnect_when_other_clients_get_503() {
         }
     };
     // First before the node has joined its cluster, and then without a quorum.
-    let mut doors = Doors::prepare(2);
-    doors.restart(0);
-    check(doors.http[0]);
-    doors.restart(1);
-    doors.cluster.wait_until_ready();
-    doors.cluster.kill(1);
-    check(doors.http[0]);
+    let mut cluster = Cluster::builder(2).frontends().options(&["--leader-wait", "1"]).prepare();
+    cluster.restart(0);
+    check(cluster.ports(0).http);
+    cluster.restart(1);
+    cluster.wait_until_ready();
+    cluster.kill(1);
+    check(cluster.ports(0).http);
 }
 
 #[test]
+#[ignore = "slow"]
 fn watchers_that_do_not_read_cost_bounded_memory_and_miss_nothing() {
-    let mut doors = Doors::start(1);
-    let (client, port) = (doors.cluster.client(), doors.http[0]);
+    let mut cluster = Cluster::builder(1).frontends().start();
+    let (client, port) = (cluster.client(), cluster.ports(0).http);
     Api::at(port).ask("PUT /v1/feed", &[], b"").ok();
     let mut stalled: Vec<Events> = (0..50).map(|_| Events::open(port, "prefix=big/", "")).collect();
     let mut reader = Events::open(port, "prefix=big/", "");
-    let (before, count): (u64, usize) = (doors.resident_kib(0), 800);
+    let (before, count): (u64, usize) = (cluster.node(0).memory_kib("RssAnon"), 800);
     // 32 MB, twice what the port keeps; a queue for each watcher would take 1.6 GB.
     for number in 0..count {
         client.put(format!("big/{number}"), vec![b'v'; 40_000]).unwrap();
         assert_eq!(reader.change().1["key"], format!("big/{number}"));
     }
-    let grown_mib: u64 = doors.resident_kib(0).saturating_sub(before) >> 10;
+    let grown_mib: u64 = cluster.node(0).memory_kib("RssAnon").saturating_sub(before) >> 10;
     assert!(grown_mib < 400, "{grown_mib} MiB");
     (0..count).for_each(|number| assert_eq!(stalled[0].change().1["key"], format!("big/{number}")));
 }

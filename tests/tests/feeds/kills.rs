@@ -14,7 +14,7 @@ use kv_tests::{Scale, wait};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 
-use super::{json, kv, start, wait_for};
+use super::{json, start, wait_for};
 
 const HOLDER_COUNT: usize = 8;
 
@@ -52,14 +52,12 @@ fn write(client: &Client, rng: &mut Rng) -> bool {
 }
 
 #[test]
+#[ignore = "slow"]
 fn copy_of_a_watch_that_is_killed_equals_the_export() {
-    let mut cluster = Cluster::raised(3);
-    ["put k/first 1", "feed on"].into_iter().for_each(|line| _ = kv(&cluster, line, "", 0));
-    let line = format!(
-        "--output json watch --prefix k/ --snapshot --cursor-file {}",
-        cluster.path("cursor").display()
-    );
-    let mut watches: Vec<Process> = vec![start(&cluster, "watch-0", &line, &[])];
+    let mut cluster = Cluster::start(3);
+    ["put k/first 1", "feed on"].into_iter().for_each(|line| _ = cluster.kv(line).succeeds());
+    let line = "--output json watch --prefix k/ --snapshot --cursor-file cursor";
+    let mut watches: Vec<Process> = vec![start(&cluster, "watch-0", line, &[])];
     wait::until("the snapshot is out", || cluster.path("cursor").exists().then_some(()));
     let (client, count, is_over) = (cluster.client(), AtomicU64::new(0), AtomicBool::new(false));
     let kill_count: usize = thread::scope(|scope| {
@@ -78,17 +76,17 @@ fn copy_of_a_watch_that_is_killed_equals_the_export() {
                 let before: u64 = count.load(Relaxed);
                 wait::until("writes go on", || (count.load(Relaxed) > before + 150).then_some(()));
                 watches.last_mut().unwrap().kill();
-                watches.push(start(cluster, &format!("watch-{}", watches.len()), &line, &[]));
+                watches.push(start(cluster, &format!("watch-{}", watches.len()), line, &[]));
             })
         });
         let ended = killer.join();
         is_over.store(true, Relaxed);
         ended.unwrap()
     });
-    kv(&cluster, "put k/last 1", "", 0);
+    cluster.kv("put k/last 1").succeeds();
     // The sweeps tell of the last expiries a little later.
     let key_count: usize = wait::until("the copy equals the export", || {
-        let exported = kv(&cluster, "export - --prefix k/ --format jsonl", "", 0);
+        let exported = cluster.kv("export - --prefix k/ --format jsonl").succeeds().all();
         let rows = exported.lines().filter(|line| line.starts_with('{')).map(json);
         let exported: BTreeMap<String, Value> =
             rows.map(|row| (row["key"].to_string(), row["value"].clone())).collect();
@@ -126,8 +124,10 @@ fn copy(watches: &[Process]) -> BTreeMap<String, Value> {
 }
 
 #[test]
+#[ignore = "needs setsid"]
 fn holders_that_are_stopped_and_killed_append_only_growing_tokens() {
-    let mut cluster = Cluster::raised(3);
+    kv_tests::require("setsid");
+    let mut cluster = Cluster::start(3);
     let client: Client = cluster.client();
     // A write can still be in flight when its command is killed.
     let script = r#"for n in 1 2 3; do

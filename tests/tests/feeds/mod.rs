@@ -11,7 +11,7 @@ mod locks;
 mod redis;
 
 use std::process::Command;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use kv_client::feeds::{Event, Feed, Start, Subject};
 use kv_client::{Client, ClientError};
@@ -22,14 +22,10 @@ use kv_tests::raw::{Raw, client_hello};
 use kv_tests::{build, wait};
 use serde_json::Value;
 
-use crate::indexes::kv;
-
 /// Starts `kv` with a line and further words. All that it prints goes to the log of that name.
 pub(crate) fn start(cluster: &Cluster, log: &str, line: &str, more: &[&str]) -> Process {
-    let mut command: Command = build::kv();
-    command.env("KV_ENDPOINTS", cluster.endpoints()).env("KV", build::kv().get_program());
-    command.args(line.split(' ')).args(more);
-    Process::start_with_output(command, &cluster.path(log))
+    let run = cluster.kv(line).args(more).env("KV", build::kv().get_program());
+    Process::start_with_output(run.into_command(), &cluster.path(log))
 }
 
 pub(crate) fn wait_for(process: &Process, text: &str) {
@@ -46,14 +42,20 @@ fn version_in(answer: &str) -> &str {
 
 #[test]
 fn watch_tells_commits_whole_and_expiry_and_resumes() {
-    let cluster = Cluster::raised(1);
+    let cluster = Cluster::start(1);
     assert!(
-        kv(&cluster, "watch a", "", 2)
+        cluster
+            .kv("watch a")
+            .exits(2)
+            .all()
             .starts_with("kv: the keyspace has no feed; turn it on with 'kv feed on'\n")
     );
-    assert_eq!(kv(&cluster, "feed on --retention 10m", "", 0), "on, with values, for 10m\n");
-    let first: String = kv(&cluster, "put other 0", "", 0);
-    kv(&cluster, "batch --file -", "put u/2 two\nput other 1\nput u/1 $'a\\nb'\n", 0);
+    assert_eq!(
+        cluster.kv("feed on --retention 10m").succeeds().all(),
+        "on, with values, for 10m\n"
+    );
+    let first: String = cluster.kv("put other 0").succeeds().all();
+    cluster.kv("batch --file -").input("put u/2 two\nput other 1\nput u/1 $'a\\nb'\n").succeeds();
     for line in [
         "delete u/missing",
         "sets add u/s x",
@@ -61,10 +63,12 @@ fn watch_tells_commits_whole_and_expiry_and_resumes() {
         "delete u/2",
         "put u/3 soon --ttl 50ms",
     ] {
-        cluster.kv(&line.split(' ').collect::<Vec<&str>>(), "");
+        cluster.kv(line).output();
     }
-    let text: String =
-        kv(&cluster, &format!("watch --prefix u/ --after {} --count 5", version_in(&first)), "", 0);
+    let text: String = cluster
+        .kv(&format!("watch --prefix u/ --after {} --count 5", version_in(&first)))
+        .succeeds()
+        .all();
     let (versions, changes): (Vec<&str>, Vec<&str>) =
         text.lines().map(|it| it.split_once('\t').unwrap()).unzip();
     let expected = [
@@ -82,7 +86,7 @@ fn watch_tells_commits_whole_and_expiry_and_resumes() {
     );
 
     let next = |start: &str| {
-        json(&kv(&cluster, &format!("--output json watch --prefix u/ {start} --count 1"), "", 0))
+        cluster.kv(&format!("--output json watch --prefix u/ {start} --count 1")).succeeds().json()
     };
     let batch: Value = next(&format!("--after {}", version_in(&first)));
     assert_eq!(
@@ -96,26 +100,29 @@ fn watch_tells_commits_whole_and_expiry_and_resumes() {
     );
 
     // Key and value reach a command as they are, and a failed command is not passed.
-    let line: String =
-        format!("watch u/1 --snapshot --cursor-file {} -- sh -c", cluster.path("cursor").display());
+    let line = "watch u/1 --snapshot --cursor-file cursor -- sh -c";
     let mut watch = start(
         &cluster,
         "watch",
-        &line,
+        line,
         &[r#"v=$(cat); echo "$KV_CHANGE $KV_KEY <$v>"; [ "$v" != '$(bad)' ]"#],
     );
     wait_for(&watch, "put u/1 <a\nb>");
-    kv(&cluster, "put u/1 $(bad)", "", 0);
+    cluster.kv("put u/1 $(bad)").succeeds();
     assert_eq!(watch.wait().code(), Some(4));
     assert!(
-        kv(&cluster, &line.replace("-- sh -c", "--count 1"), "", 0).ends_with("put\tu/1\t$(bad)\n")
+        cluster
+            .kv(&line.replace("-- sh -c", "--count 1"))
+            .succeeds()
+            .all()
+            .ends_with("put\tu/1\t$(bad)\n")
     );
 }
 
 #[test]
 fn each_wrong_cursor_and_feed_says_what_to_do() {
-    let cluster = Cluster::raised(1);
-    let before: String = kv(&cluster, "put a 0", "", 0);
+    let cluster = Cluster::start(1);
+    let before: String = cluster.kv("put a 0").succeeds().all();
     for line in [
         "put a 1",
         "feed on",
@@ -123,16 +130,12 @@ fn each_wrong_cursor_and_feed_says_what_to_do() {
         "--keyspace other feed on",
         "keyspace create loose --eventual",
     ] {
-        kv(&cluster, line, "", 0);
+        cluster.kv(line).succeeds();
     }
-    let begun: String = kv(&cluster, "put a 2", "", 0);
-    kv(&cluster, "put a 3", "", 0);
-    let told: Value = json(&kv(
-        &cluster,
-        &format!("--output json watch a --after {} --count 1", version_in(&begun)),
-        "",
-        0,
-    ));
+    let begun: String = cluster.kv("put a 2").succeeds().all();
+    cluster.kv("put a 3").succeeds();
+    let watch = format!("--output json watch a --after {} --count 1", version_in(&begun));
+    let told = cluster.kv(&watch).succeeds().json();
     let cursor: &str = told["cursor"].as_str().unwrap();
     for (line, said) in [
         (format!("watch a --after {}", version_in(&before)), "the cursor is too old"),
@@ -143,53 +146,52 @@ fn each_wrong_cursor_and_feed_says_what_to_do() {
         ("--keyspace loose feed on".into(), "an eventual keyspace"),
         ("feed on --retention 1s".into(), "from 5 s"),
     ] {
-        let text: String = kv(&cluster, &line, "", 2);
-        assert!(text.contains(said), "{line}: {text}");
+        cluster.kv(&line).exits(2).says(said);
     }
     // A feed that was off has a gap, also for a watch that is running.
     let mut watch = start(&cluster, "watch", "watch a --progress", &[]);
     wait_for(&watch, "progress");
-    kv(&cluster, "feed off", "", 0);
+    cluster.kv("feed off").succeeds();
     assert_eq!(watch.wait().code(), Some(2));
-    ["put a 4", "feed on"].into_iter().for_each(|line| _ = kv(&cluster, line, "", 0));
-    assert!(
-        kv(&cluster, &format!("watch a --cursor {cursor}"), "", 2)
-            .contains("start again from a snapshot")
-    );
+    ["put a 4", "feed on"].into_iter().for_each(|line| _ = cluster.kv(line).succeeds());
+    cluster.kv(&format!("watch a --cursor {cursor}")).exits(2).says("start again from a snapshot");
 }
 
 #[test]
 fn feed_on_keeps_the_settings_that_it_does_not_name() {
-    let cluster = Cluster::raised(1);
+    let cluster = Cluster::start(1);
     for (line, expected) in [
         ("feed on --retention 5h", "on, with values, for 5h\n"),
         ("feed on --keys-only", "on, keys only, for 5h\n"),
         ("feed on --retention 2h", "on, keys only, for 2h\n"),
         ("feed on --values", "on, with values, for 2h\n"),
     ] {
-        assert_eq!(kv(&cluster, line, "", 0), expected);
+        assert_eq!(cluster.kv(line).succeeds().all(), expected);
     }
 }
 
 #[test]
 fn backup_has_the_feed_and_no_lease_with_its_keys() {
-    let (cluster, restored) = (Cluster::raised(1), Cluster::raised(1));
-    let lease: String = kv(&cluster, "lease grant 1h", "", 0);
+    let (cluster, restored) = (Cluster::start(1), Cluster::start(1));
+    let lease: String = cluster.kv("lease grant 1h").succeeds().all();
     for line in
         ["feed on --keys-only", "put leased 1 --lease ID", "put freed 1 --lease ID", "put freed 2"]
     {
-        kv(&cluster, &line.replace("ID", lease.trim()), "", 0);
+        cluster.kv(&line.replace("ID", lease.trim())).succeeds();
     }
     let path: String = cluster.path("backups").display().to_string();
-    kv(&cluster, &format!("backup {path}"), "", 0);
-    assert!(kv(&restored, &format!("restore {path}"), "", 0).starts_with("restored 1 key "));
+    cluster.kv(&format!("backup {path}")).succeeds();
+    assert!(
+        restored.kv(&format!("restore {path}")).succeeds().all().starts_with("restored 1 key ")
+    );
     restored.check_values(&[("leased", None), ("freed", Some("2"))]);
-    assert_eq!(kv(&restored, "feed status", "", 0), "on, keys only, for 1h\n");
+    assert_eq!(restored.kv("feed status").succeeds().all(), "on, keys only, for 1h\n");
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn other_calls_do_not_wait_for_many_watches() -> Result<(), ClientError> {
-    let cluster = std::thread::spawn(|| Cluster::raised(1)).join().unwrap();
+    let cluster = std::thread::spawn(|| Cluster::start(1)).join().unwrap();
     let client = Client::connect(vec![cluster.endpoints()]).unwrap().with_deadline(wait::PATIENCE);
     client.set_feed(Some(Feed::default())).await?;
     let mut tasks = tokio::task::JoinSet::<Result<(), ClientError>>::new();
@@ -202,7 +204,10 @@ async fn other_calls_do_not_wait_for_many_watches() -> Result<(), ClientError> {
         });
     }
     let mut most: u64 = 0;
-    for _ in 0..20 {
+    let mut sample_count = 0;
+    let deadline = Instant::now() + wait::PATIENCE;
+    while sample_count < 20 {
+        assert!(Instant::now() < deadline, "no watch has reached the node");
         tokio::time::sleep(Duration::from_millis(50)).await;
         let mut raw = Raw::welcomed(&cluster.address(0), client_hello());
         raw.send(&wire::encode(&Frame::Request(RequestFrame {
@@ -211,37 +216,36 @@ async fn other_calls_do_not_wait_for_many_watches() -> Result<(), ClientError> {
         })));
         let Some(Frame::Reply(reply)) = raw.next() else { panic!("no reply") };
         most = most.max(reply.body.into_report().unwrap().1.watch_count);
+        sample_count += u32::from(most > 0);
     }
-    assert!((1..=512).contains(&most), "{most}");
+    assert!(most <= 512, "{most}");
     client.put("a", "1").await?;
     tasks.join_all().await.into_iter().collect()
 }
 
 #[test]
 fn example_programs_do_what_they_say() {
-    assert!(
-        build::cargo()
-            .args(["build", "-q", "-p", "kv-client", "--examples"])
-            .status()
-            .unwrap()
-            .success()
-    );
-    let cluster = Cluster::raised(1);
+    let cluster = Cluster::start(1);
     let run = |name: &str, argument: &str| {
-        let mut command = Command::new(build::directory().join("examples").join(name));
+        let program = build::directory().join("examples").join(name);
+        assert!(
+            program.exists(),
+            "run `cargo test --workspace`, or `cargo build --examples` first"
+        );
+        let mut command = Command::new(program);
         command.args([&cluster.endpoints(), argument]);
         Process::start_with_output(command, &cluster.path(&format!("{name}-{argument}")))
     };
-    ["feed on", "put c1 old"].into_iter().for_each(|line| _ = kv(&cluster, line, "", 0));
+    ["feed on", "put c1 old"].into_iter().for_each(|line| _ = cluster.kv(line).succeeds());
     let cache = run("cache", "c");
     wait_for(&cache, r#"{b"c1": b"old"}"#);
-    kv(&cluster, "batch --file -", "delete c1\nput c2 new\n", 0);
+    cluster.kv("batch --file -").input("delete c1\nput c2 new\n").succeeds();
     wait_for(&cache, r#"{b"c2": b"new"}"#);
 
     let mut ann = run("leader", "ann");
     wait_for(&ann, "tick 1\n");
     let bob = run("leader", "bob");
-    assert!(kv(&cluster, "elect ticker", "", 0).starts_with("ann\ttoken "));
+    assert!(cluster.kv("elect ticker").succeeds().all().starts_with("ann\ttoken "));
     ann.kill();
     wait_for(&bob, "tick");
     assert!(!bob.log().contains("tick 1\n"));

@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 
 use kv_gate::Reply;
-use kv_tests::doors::{Connection, Doors, Redis, words};
+use kv_tests::cluster::Cluster;
+use kv_tests::redis::{Connection, Redis, words};
 use kv_tests::{Scale, wait};
 
-use super::kv;
 use crate::redis::grammar::Grammar;
 
 /// The events of each key.
@@ -65,12 +65,13 @@ fn is_listed(command: &[String], is_same: bool, mut theirs: Events, ours: &Event
 }
 
 #[test]
+#[ignore = "needs redis-server"]
 fn notifications_equal_those_of_redis_but_for_the_listed_differences() {
-    let doors = Doors::start(3);
-    let Some(redis) = Redis::start(&doors.cluster.path("redis.log")) else { return };
+    let cluster = Cluster::builder(3).frontends().start();
+    let redis = Redis::start(&cluster.path("redis.log"));
     let mut sides = [
         Side::new(redis.connect(), redis.connect()),
-        Side::new(doors.connect(0), doors.connect(1)),
+        Side::new(cluster.redis(0), cluster.redis(1)),
     ];
     let (mut differences, mut equal_count): (BTreeMap<String, String>, usize) = Default::default();
     for seed in 0..if Scale::from_env() == Scale::Full { 50 } else { 4 } {
@@ -108,13 +109,13 @@ fn notifications_equal_those_of_redis_but_for_the_listed_differences() {
 
 #[test]
 fn expiry_and_writes_of_the_library_are_told_in_each_database() {
-    let doors = Doors::start(1);
-    let (mut writer, mut listener) = (doors.connect(0), doors.connect(0));
+    let cluster = Cluster::builder(1).frontends().start();
+    let (mut writer, mut listener) = (cluster.redis(0), cluster.redis(0));
     assert_eq!(writer.say("SELECT 1"), "OK");
     assert!(writer.say("CONFIG SET notify-keyspace-events Q").starts_with("ERR"));
     assert_eq!(writer.say("CONFIG SET notify-keyspace-events Exn"), "OK");
     listener.say("PSUBSCRIBE __key*");
-    doors.cluster.client().put("a", "1").unwrap();
+    cluster.client().put("a", "1").unwrap();
     let mut next = || words(&listener.next_reply().unwrap())[2..].join(" ");
     assert_eq!(next(), "__keyevent@0__:new a");
     writer.say("SET b 1 PX 50");
@@ -123,15 +124,15 @@ fn expiry_and_writes_of_the_library_are_told_in_each_database() {
 
 #[test]
 fn caches_hear_of_own_writes_at_once_and_of_all_others_later() {
-    let doors = Doors::start(1);
+    let cluster = Cluster::builder(1).frontends().start();
     let (client, [mut cache, mut other, mut listener]) =
-        (doors.cluster.client(), [0; 3].map(|at| doors.connect(at)));
+        (cluster.client(), [0; 3].map(|at| cluster.redis(at)));
     cache.say("HELLO 3");
     assert!(
         format!("{:?}", cache.call(&["CLIENT", "TRACKING", "ON", "BCAST"]))
             .contains("'kv feed on'")
     );
-    kv(&doors.cluster, "feed on --keys-only", "", 0);
+    cluster.kv("feed on --keys-only").succeeds();
     assert_eq!(cache.say("CLIENT TRACKING ON OPTIN"), "OK");
     for line in ["GET unnoted", "CLIENT CACHING YES", "GET a", "CLIENT CACHING YES", "MGET b c"] {
         cache.say(line);
@@ -149,7 +150,7 @@ fn caches_hear_of_own_writes_at_once_and_of_all_others_later() {
     assert_eq!(pushed(&mut listener), "message __redis__:invalidate p/1");
 
     // A gate that has lost its place empties all caches.
-    kv(&doors.cluster, "feed off", "", 0);
+    cluster.kv("feed off").succeeds();
     let all = Reply::Push(vec!["invalidate".into(), Reply::Null]);
     wait::until("all is invalidated", || cache.next_reply().filter(|push| *push == all));
 }

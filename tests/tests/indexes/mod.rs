@@ -5,33 +5,15 @@ mod race;
 mod sqlite;
 mod types;
 
-use std::thread;
-use std::time::Duration;
-
 use kv_client::blocking::Client;
 use kv_client::indexes::{ColumnType, Definition, Index, Lookup, State};
 use kv_client::values::ErrorKind;
 use kv_client::{ClientError, Expect, WriteBatch};
+use kv_core::level::Level;
 use kv_tests::cluster::Cluster;
-use kv_tests::doors::Doors;
 use kv_tests::wait;
 
 use crate::http::api::Api;
-
-/// Runs a command that ends with this code, and returns all that it prints.
-#[track_caller]
-pub(crate) fn kv(cluster: &Cluster, line: &str, input: &str, code: i32) -> String {
-    let output = cluster.kv(&line.split(' ').collect::<Vec<&str>>(), input);
-    assert_eq!(output.status.code(), Some(code), "{line}: {output:?}");
-    String::from_utf8([output.stdout, output.stderr].concat()).unwrap()
-}
-
-/// Runs a command that ends with this code and prints this text.
-#[track_caller]
-fn expect(cluster: &Cluster, line: &str, input: &str, code: i32, text: &str) {
-    let printed: String = kv(cluster, line, input, code);
-    assert!(printed.contains(text), "{line}: {printed}");
-}
 
 fn by_mail(client: &Client) -> Index {
     let definition = Definition::json("by-mail", "u/").column("$.mail", ColumnType::Text).unique();
@@ -59,13 +41,13 @@ fn is_duplicate<T: std::fmt::Debug>(result: Result<T, ClientError>) {
 
 #[test]
 fn every_way_of_writing_keeps_an_index_right_and_refuses_duplicates() {
-    let doors = Doors::start(1);
+    let cluster = Cluster::builder(1).frontends().start();
     let (client, mut redis, api) =
-        (doors.cluster.client(), doors.connect(0), Api::at(doors.http[0]));
+        (cluster.client(), cluster.redis(0), Api::at(cluster.ports(0).http));
     // These have their sessions from before the index.
     client.put("u/0", user("taken")).unwrap();
     assert_eq!(redis.say("SET other 1"), "OK");
-    let index: Index = by_mail(&doors.cluster.client());
+    let index: Index = by_mail(&cluster.client());
     let (taken, escaped) = (user("taken"), |mail: &str| serde_json::json!(user(mail)));
 
     is_duplicate(client.write_batch(
@@ -90,7 +72,7 @@ fn every_way_of_writing_keeps_an_index_right_and_refuses_duplicates() {
     }
     assert_eq!(api.ask("PUT /v1/keys/u/1", &[], taken.as_bytes()).error(), "409 duplicate");
     let line = |mail: &str| format!(r#"{{"key":"u/i","value":{}}}"#, escaped(mail));
-    assert!(kv(&doors.cluster, "import -", &line("taken"), 4).contains("'by-mail'"));
+    cluster.kv("import -").input(&line("taken")).exits(4).says("'by-mail'");
     assert_eq!(
         (find(&client, &index, &Lookup::all()), redis.say("EXISTS x u/1")),
         (vec!["u/0".into()], "0".into())
@@ -101,25 +83,24 @@ fn every_way_of_writing_keeps_an_index_right_and_refuses_duplicates() {
     assert_eq!(redis.ask(&["EVAL", script, "1", "u/3", &user("c")]), ["OK"]);
     assert_eq!(redis.say("RENAME u/3 u/4"), "OK");
     api.ask("PUT /v1/keys/u/5", &[], user("d").as_bytes()).ok();
-    kv(&doors.cluster, "import -", &line("e"), 0);
+    cluster.kv("import -").input(&line("e")).succeeds();
     client
         .write_batch(WriteBatch::new().put("u/1", user("b")).put("u/2", user("a")).clone())
         .unwrap();
     assert_eq!(find(&client, &index, &Lookup::all()), ["u/2", "u/1", "u/4", "u/5", "u/i", "u/0"]);
 
     assert_eq!(redis.say("PEXPIRE u/0 50"), "1");
-    thread::sleep(Duration::from_millis(60));
     wait::until("the value of an expired key is free", || client.put("u/6", taken.clone()).ok());
     assert_eq!(find(&client, &index, &Lookup::equal("taken")), ["u/6"]);
-    assert!(kv(&doors.cluster, "index check by-mail", "", 0).starts_with("ok: 6 keys"));
+    assert!(cluster.kv("index check by-mail").succeeds().all().starts_with("ok: 6 keys"));
     wait::until("the size", || {
-        kv(&doors.cluster, "space u/", "", 0).contains("(index by-mail)  6").then_some(())
+        cluster.kv("space u/").succeeds().all().contains("(index by-mail)  6").then_some(())
     });
 }
 
 #[test]
 fn no_value_fails_a_write_and_large_hashes_are_indexed() {
-    let cluster = Cluster::raised(1);
+    let cluster = Cluster::start(1);
     let client: Client = cluster.client();
     let index: Index = by_mail(&client);
     let values =
@@ -153,16 +134,14 @@ fn no_value_fails_a_write_and_large_hashes_are_indexed() {
 
 #[test]
 fn wrong_commands_say_what_to_do() {
-    let cluster = Cluster::start(1);
-    cluster.wait_until_ready();
     let create = "index create i --prefix u/";
-    assert!(
-        kv(&cluster, &format!("{create} --field a:text"), "", 2).contains("kv cluster upgrade")
-    );
-    kv(&cluster, "cluster upgrade", "", 0);
-    kv(&cluster, "keyspace create loose --eventual --replicas 1", "", 0);
-    kv(&cluster, "hash set u/1 a x", "", 0);
-    kv(&cluster, "hash set u/2 a x", "", 0);
+    let old = Cluster::builder(1).level(Level(0)).start();
+    old.kv(&format!("{create} --field a:text")).exits(2).says("kv cluster upgrade");
+
+    let cluster = Cluster::start(1);
+    cluster.kv("keyspace create loose --eventual --replicas 1").succeeds();
+    cluster.kv("hash set u/1 a x").succeeds();
+    cluster.kv("hash set u/2 a x").succeeds();
     for (line, words) in [
         (format!("{create} --field a"), "':text', ':integer', ':float', ':boolean'"),
         (format!("{create} --path a.b:text"), "write it like $.a"),
@@ -176,36 +155,35 @@ fn wrong_commands_say_what_to_do() {
         ("index find i".into(), "there is no index 'i'"),
         ("index drop i".into(), "there is no index 'i'"),
     ] {
-        let printed: String = kv(&cluster, &line, "", 2);
-        assert!(printed.contains(words), "{line}: {printed}");
+        cluster.kv(&line).exits(2).says(words);
     }
-    kv(&cluster, &format!("{create} --field a:integer"), "", 0);
-    assert!(kv(&cluster, &format!("{create} --field a:integer"), "", 2).contains("exists already"));
-    assert!(kv(&cluster, "index find i x", "", 2).contains("column 'a' is not of type integer"));
-    assert_eq!(kv(&cluster, "index find i -5", "", 1), "");
+    cluster.kv(&format!("{create} --field a:integer")).succeeds();
+    cluster.kv(&format!("{create} --field a:integer")).exits(2).says("exists already");
+    cluster.kv("index find i x").exits(2).says("column 'a' is not of type integer");
+    assert_eq!(cluster.kv("index find i -5").exits(1).all(), "");
 }
 
 #[test]
 fn indexes_go_with_their_keyspace_and_come_back_from_a_backup() {
-    let (cluster, other) = (Cluster::raised(1), Cluster::raised(1));
-    kv(&cluster, "keyspace create shop", "", 0);
+    let (cluster, other) = (Cluster::start(1), Cluster::start(1));
+    cluster.kv("keyspace create shop").succeeds();
     let shop: Client = cluster.client().keyspace("shop").unwrap();
     shop.put("u/1", user("a")).unwrap();
     let index: Index = by_mail(&shop);
     assert!(cluster.client().indexes().unwrap().is_empty());
     let file: String = cluster.path("one.kvb").display().to_string();
-    kv(&cluster, &format!("backup {file}"), "", 0);
+    cluster.kv(&format!("backup {file}")).succeeds();
 
-    kv(&cluster, "keyspace drop shop", "", 0);
+    cluster.kv("keyspace drop shop").succeeds();
     assert_eq!(shop.find(&index, &Lookup::all()).unwrap_err().kind(), Some(ErrorKind::NoKeyspace));
-    kv(&cluster, "keyspace undrop shop", "", 0);
+    cluster.kv("keyspace undrop shop").succeeds();
     assert_eq!(find(&shop, &index, &Lookup::all()), ["u/1"]);
-    kv(&cluster, "keyspace drop shop --purge", "", 0);
+    cluster.kv("keyspace drop shop --purge").succeeds();
     wait::until("the index is dropped", || {
         (shop.schema().unwrap().schema.indexes().count() == 0).then_some(())
     });
 
-    kv(&other, &format!("restore {file} --only shop --into market"), "", 0);
+    other.kv(&format!("restore {file} --only shop --into market")).succeeds();
     let market: Client = other.client().keyspace("market").unwrap();
     let restored: Index = market.index("by-mail").unwrap();
     assert_eq!((&restored.definition, restored.state), (&index.definition, State::Ready));

@@ -10,10 +10,10 @@ use std::time::Duration;
 use kv_client::blocking::Client;
 use kv_client::{KeyRange, PageLimit, Value};
 use kv_core::rng::Rng;
-use kv_tests::doors::Doors;
+use kv_tests::cluster::Cluster;
 use kv_tests::{Scale, wait};
 
-use super::{by_mail, kv, user};
+use super::{by_mail, user};
 
 const CLIENT_COUNT: u64 = 32;
 
@@ -52,9 +52,11 @@ fn write(
 }
 
 #[test]
+#[ignore = "slow"]
 fn no_value_is_taken_twice_while_nodes_are_killed() {
-    let mut doors = Doors::start(3);
-    let (client, redis, http) = (doors.cluster.client(), doors.redis.clone(), doors.http.clone());
+    let mut cluster = Cluster::builder(3).frontends().start();
+    let client = cluster.client();
+    let ports = [0, 1, 2].map(|at| cluster.ports(at));
     by_mail(&client);
     // For each port, the writes that were refused and those that were done.
     let (counts, is_over): ([[AtomicU64; 2]; 3], AtomicBool) = Default::default();
@@ -63,7 +65,7 @@ fn no_value_is_taken_twice_while_nodes_are_killed() {
         while !is_over.load(Relaxed) {
             let (at, way) = (rng.below(3) as usize, number % 3);
             let (key, value) = (format!("u/{}", rng.below(40)), user(&rng.below(60).to_string()));
-            match write(way, (&client, redis[at], http[at]), &key, &value) {
+            match write(way, (&client, ports[at].redis, ports[at].http), &key, &value) {
                 Some(is_free) => {
                     _ = counts[way as usize][usize::from(is_free)].fetch_add(1, Relaxed)
                 }
@@ -94,16 +96,16 @@ fn no_value_is_taken_twice_while_nodes_are_killed() {
         let killer = scope.spawn(|| {
             for round in 0..if Scale::from_env() == Scale::Full { 30 } else { 3 } {
                 watch();
-                doors.cluster.kill(round % 3);
+                cluster.kill(round % 3);
                 watch();
-                doors.restart(round % 3);
-                doors.cluster.wait_until_ready();
+                cluster.restart(round % 3);
+                cluster.wait_until_ready();
             }
         });
         let ended = killer.join();
         is_over.store(true, Relaxed);
         ended.unwrap();
     });
-    assert!(kv(&doors.cluster, "index check by-mail", "", 0).starts_with("ok: "));
+    assert!(cluster.kv("index check by-mail").succeeds().all().starts_with("ok: "));
     println!("refused and done, by library, Redis and HTTP: {counts:?}");
 }

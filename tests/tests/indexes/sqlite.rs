@@ -1,7 +1,6 @@
 //! Generated writes and lookups, beside the program `sqlite3` with the same rows and `UNIQUE`.
 
 use std::fmt::Write as _;
-use std::fs::{self, File};
 use std::process::Command;
 
 use kv_client::blocking::Client;
@@ -10,6 +9,7 @@ use kv_client::values::ErrorKind;
 use kv_core::rng::Rng;
 use kv_tests::Scale;
 use kv_tests::cluster::Cluster;
+use kv_tests::run::Run;
 use serde_json::{Value, json};
 
 /// SQLite reads the documents itself. A value of another type is NULL, as the guide says.
@@ -119,12 +119,10 @@ fn look_up(
 }
 
 #[test]
+#[ignore = "needs sqlite3"]
 fn sqlite_agrees_on_generated_writes_and_lookups() {
-    if Command::new("sqlite3").arg("--version").output().is_err() {
-        assert!(std::env::var_os("CI").is_none(), "sqlite3 is not installed");
-        return eprintln!("skipped: sqlite3 is not installed");
-    }
-    let cluster = Cluster::raised(1);
+    kv_tests::require("sqlite3");
+    let cluster = Cluster::start(1);
     let client: Client = cluster.client();
     let unique = Definition::json("ti", "k/")
         .column("$.t", ColumnType::Text)
@@ -142,16 +140,10 @@ fn sqlite_agrees_on_generated_writes_and_lookups() {
         _ => write(&client, &mut rng),
     };
     let steps: Vec<(String, String)> = (0..count).map(step).collect();
-    let script = cluster.path("script.sql");
-    fs::write(&script, steps.iter().fold(TABLE.to_owned(), |all, (sql, _)| all + sql + "\n"))
-        .unwrap();
-    let output = Command::new("sqlite3")
-        .args(["-bail", ":memory:"])
-        .stdin(File::open(script).unwrap())
-        .output()
-        .unwrap();
-    let printed: String = String::from_utf8(output.stdout).unwrap();
-    assert_eq!(printed.lines().count(), count, "{}", String::from_utf8_lossy(&output.stderr));
+    let script = steps.iter().fold(TABLE.to_owned(), |all, (sql, _)| all + sql + "\n");
+    let printed =
+        Run::new(Command::new("sqlite3")).line("-bail :memory:").input(script).succeeds().stdout;
+    assert_eq!(printed.lines().count(), count);
     for (number, ((sql, ours), theirs)) in steps.iter().zip(printed.lines()).enumerate() {
         assert_eq!(ours, theirs, "step {number}: {sql}");
     }

@@ -5,16 +5,14 @@ use std::fs;
 use kv_tests::cluster::Cluster;
 use serde_json::{Value, json};
 
-use super::{expect, kv};
 use crate::prompt::Terminal;
 
 #[test]
 fn old_and_new_rules_stay_apart_through_rebuild_backup_and_restore() {
-    let cluster = Cluster::raised(1);
-    let run = |line: &str| kv(&cluster, line, "", 0);
-    let path: String = cluster.path("").display().to_string();
+    let cluster = Cluster::start(1);
+    let run = |line: &str| cluster.kv(line).succeeds().all();
     let backup_version = |name: &str| {
-        run(&format!("backup {path}/{name}"));
+        run(&format!("backup {name}"));
         fs::read(cluster.path(name)).unwrap()[8]
     };
     run(r#"put o/1 {"id":7.0,"paid":true}"#);
@@ -26,19 +24,22 @@ fn old_and_new_rules_stay_apart_through_rebuild_backup_and_restore() {
     run("index rebuild old");
     run("index rebuild new");
     assert_eq!(backup_version("new.kvb"), 3);
-    run(&format!("restore {path}/new.kvb --only default --into copy"));
+    run("restore new.kvb --only default --into copy");
     for keyspace in ["--keyspace default", "--keyspace copy"] {
         assert_eq!(run(&format!("{keyspace} index find old --from 0")), "o/2\n");
         assert_eq!(run(&format!("{keyspace} index find new --from 0")), "o/1\no/2\n");
         assert_eq!(run(&format!("{keyspace} index find paid true")), "o/1\n");
-        expect(&cluster, &format!(r#"{keyspace} put o/3 {{"id":7}}"#), "", 2, "unique index 'new'");
+        cluster
+            .kv(&format!(r#"{keyspace} put o/3 {{"id":7}}"#))
+            .exits(2)
+            .says("unique index 'new'");
     }
 }
 
 #[test]
 fn check_reports_columns_that_match_nothing_or_are_unreadable() {
-    let cluster = Cluster::raised(1);
-    let run = |line: &str| kv(&cluster, line, "", 0);
+    let cluster = Cluster::start(1);
+    let run = |line: &str| cluster.kv(line).succeeds().all();
     for (number, document) in
         [r#"{"age":1}"#, r#"{"age":40.5}"#, r#"{"age":null}"#, "{"].iter().enumerate()
     {
@@ -63,10 +64,11 @@ fn check_reports_columns_that_match_nothing_or_are_unreadable() {
 }
 
 #[test]
+#[ignore = "needs script"]
 fn json_output_escapes_control_characters_on_a_terminal() {
-    let cluster = Cluster::raised(1);
+    let cluster = Cluster::start(1);
     cluster.client().put("k\u{9b}\u{202e}end", "x").unwrap();
-    kv(&cluster, "index create i --prefix k --path $:integer", "", 0);
+    cluster.kv("index create i --prefix k --path $:integer").succeeds();
     for command in ["--output json index find i", "--output json index check i"] {
         let shown: String = Terminal::run(command, &cluster, &cluster.path("")).see("end");
         assert!(shown.ends_with(r"k\u009b\u202e"), "{shown:?}");

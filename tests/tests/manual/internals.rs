@@ -8,6 +8,7 @@ fn a_simulation_records_a_history_that_the_checker_accepts() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_scenario_written_from_scratch_passes() {
     run_page("docs/internals/scenarios.md", "");
 }

@@ -6,6 +6,7 @@
 //! - A command continues on the next line after a `\`, and to the end of a here-document delimited by `EOF`.
 //! - In expected output, `...` matches any text. Long numbers and hashes match each other, and spacing is ignored.
 //! - A command may exit with an error only if the page shows output for it.
+//! - A program that is not installed fails the test, even in a pipeline or where `...` would match the error.
 //! - A command that ends with `&` runs until the session ends, and its output is not checked.
 //! - Every literal `127.0.0.1:PORT` is mapped to a free port. So is the default endpoint of `kv`, via `KV_ENDPOINTS`.
 //!
@@ -33,6 +34,8 @@ const HOST: &str = "127.0.0.1:";
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(240);
 /// Numbers with this many digits are versions, tokens or hashes, which differ between runs.
 const ID_DIGITS_MIN: usize = 12;
+/// How Bash reports a missing program. The session has no locale, so this is never translated.
+const NOT_INSTALLED: &str = ": command not found";
 
 /// A fenced code block.
 struct Block<'a> {
@@ -162,7 +165,7 @@ fn run_page(path: &str, setup: &str) {
 
 /// Like [`run_page`], with a running one-node cluster in `KV_ENDPOINTS`.
 fn run_page_with_cluster(path: &str, setup: &str) {
-    run_session(path, setup, Some(&Cluster::raised(1)));
+    run_session(path, setup, Some(&Cluster::start(1)));
 }
 
 fn run_session(path: &str, setup: &str, cluster: Option<&Cluster>) {
@@ -202,7 +205,8 @@ fn run_session(path: &str, setup: &str, cluster: Option<&Cluster>) {
             .filter(|line| !(line.contains("session.sh: ") && line.contains(" Killed ")))
             .collect();
         let is_status_allowed = status.is_some_and(|code| code == 0 || !expected.trim().is_empty());
-        if !is_status_allowed || !(command.ends_with('&') || output_matches(expected, &printed)) {
+        let is_output_allowed = command.ends_with('&') || output_matches(expected, &printed);
+        if !is_status_allowed || !is_output_allowed || printed.contains(NOT_INSTALLED) {
             failures += &format!(
                 "\n$ {command}\nexpected:\n{expected}printed (exit code {status:?}):\n{printed}"
             );
@@ -212,6 +216,10 @@ fn run_session(path: &str, setup: &str, cluster: Option<&Cluster>) {
         }
     }
     assert!(failures.is_empty(), "{path}:{failures}");
+    assert!(
+        !shell.0.log().contains(NOT_INSTALLED),
+        "{path}: the setup or a background job lacks a program"
+    );
 }
 
 /// Returns the exit code in `file`, or `None` if the command hangs or the shell exits first.

@@ -2,12 +2,9 @@
 
 use super::{run_page, run_page_with_cluster};
 
-/// Keeps the nodes that a page starts cheap.
-const FEW_SHARDS: &str = "export KV_NODE_SHARDS=2";
-
 /// Leaves a stopped node with one key in `data`.
 const STOPPED_NODE: &str = "
-kv-node start --founders 127.0.0.1:7102 --listen 127.0.0.1:7102 --shards 2 --data-dir data &
+kv-node start --founders 127.0.0.1:7102 --listen 127.0.0.1:7102 --data-dir data &
 kv put greeting hello --endpoints 127.0.0.1:7102 --timeout 60
 kill $!
 wait $!
@@ -20,17 +17,17 @@ fn a_cluster_starts_and_grows() {
 
 #[test]
 fn a_secure_cluster_enforces_permissions() {
-    run_page("docs/operating/security.md", FEW_SHARDS);
+    run_page("docs/operating/security.md", "");
 }
 
 #[test]
 fn a_backup_is_restored_into_a_new_cluster() {
-    run_page("docs/operating/backup.md", FEW_SHARDS);
+    run_page("docs/operating/backup.md", "");
 }
 
 #[test]
 fn a_standby_follows_and_is_promoted() {
-    run_page("docs/operating/continuous-backup.md", FEW_SHARDS);
+    run_page("docs/operating/continuous-backup.md", "");
 }
 
 #[test]

@@ -5,7 +5,6 @@ mod prometheus;
 pub(crate) mod traces;
 
 use std::io;
-use std::process::Command;
 use std::sync::mpsc::{self, RecvTimeoutError, Sender};
 use std::thread;
 use std::time::Duration;
@@ -19,16 +18,6 @@ pub(crate) fn get(address: &str, path: &str) -> Option<String> {
     let answer: String = io::read_to_string(stream).ok()?;
     let (head, body) = answer.split_once("\r\n\r\n")?;
     head.contains(" 200 ").then(|| body.to_owned())
-}
-
-/// Returns whether a program is installed. Where `CI` is set, it must be.
-pub(crate) fn has(program: &str) -> bool {
-    let is_there = Command::new(program).arg("--version").output().is_ok();
-    assert!(is_there || std::env::var_os("CI").is_none(), "this test needs {program}");
-    if !is_there {
-        eprintln!("skipped: there is no {program}");
-    }
-    is_there
 }
 
 /// Does some work every few milliseconds, for as long as the result is kept.

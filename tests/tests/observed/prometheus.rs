@@ -1,30 +1,27 @@
 //! A real Prometheus with the generated rules and the queries of the boards.
 
 use std::collections::BTreeSet;
-use std::fs::{self, File};
+use std::fs;
 use std::path::Path;
 use std::process::Command;
 
 use kv_tests::cluster::Cluster;
 use kv_tests::process::Process;
+use kv_tests::run::Run;
 use kv_tests::{Scale, build, ports, wait, workspace_root};
 use serde_json::{Value, json};
 
-use super::{get, has, put, repeat};
+use super::{get, put, repeat};
 
-#[track_caller]
-fn run(command: &mut Command) {
-    let output = command.output().unwrap();
-    assert!(
-        output.status.success(),
-        "{}",
-        String::from_utf8_lossy(&[output.stdout, output.stderr].concat())
-    );
+const ALERT_TESTS: &str = include_str!("alerts_test.yml");
+
+fn promtool(line: &str) -> Run {
+    Run::new(Command::new("promtool")).line(line)
 }
 
 /// Writes the files, and returns the rules.
 fn generate(dir: &Path) -> String {
-    run(build::kv_node().arg("monitoring").arg(dir));
+    Run::new(build::kv_node()).arg("monitoring").arg(dir).succeeds();
     fs::read_to_string(dir.join("alerts.yml")).unwrap()
 }
 
@@ -36,27 +33,30 @@ fn documented(beginnings: &[&str]) -> BTreeSet<String> {
 }
 
 #[test]
-fn each_alert_has_advice_and_passes_a_test_in_which_it_fires() {
+fn each_alert_has_advice_and_a_test() {
     let dir = tempfile::tempdir().unwrap();
-    let (rules, tests) = (generate(dir.path()), include_str!("alerts_test.yml"));
+    let rules = generate(dir.path());
     let names: BTreeSet<&str> =
         rules.lines().filter_map(|it| it.strip_prefix("  - alert: ")).collect();
     assert_eq!(names, documented(&["Kv"]).iter().filter_map(|row| row.split('`').next()).collect());
     assert_eq!(
         names,
-        tests.split("alertname=\"").skip(1).filter_map(|it| it.split('"').next()).collect()
+        ALERT_TESTS.split("alertname=\"").skip(1).filter_map(|it| it.split('"').next()).collect()
     );
-    if has("promtool") {
-        fs::write(dir.path().join("tests.yml"), tests).unwrap();
-        run(Command::new("promtool").args(["test", "rules", "tests.yml"]).current_dir(&dir));
-    }
 }
 
 #[test]
+#[ignore = "needs promtool"]
+fn each_alert_fires_in_its_test() {
+    let dir = tempfile::tempdir().unwrap();
+    generate(dir.path());
+    fs::write(dir.path().join("tests.yml"), ALERT_TESTS).unwrap();
+    promtool("test rules tests.yml").current_dir(&dir).succeeds();
+}
+
+#[test]
+#[ignore = "needs promtool"]
 fn the_scrape_configuration_in_the_manual_is_valid() {
-    if !has("promtool") {
-        return;
-    }
     let page: String = fs::read_to_string(workspace_root().join("docs/monitoring.md")).unwrap();
     let example: &str = page.split("```").find_map(|block| block.strip_prefix("yaml\n")).unwrap();
     let dir = tempfile::tempdir().unwrap();
@@ -64,7 +64,7 @@ fn the_scrape_configuration_in_the_manual_is_valid() {
     for (name, content) in [("prometheus.yml", example), ("ca.crt", ""), ("token", "")] {
         fs::write(dir.path().join(name), content).unwrap();
     }
-    run(Command::new("promtool").args(["check", "config", "prometheus.yml"]).current_dir(&dir));
+    promtool("check config prometheus.yml").current_dir(&dir).succeeds();
 }
 
 /// The rows that the manual must have for these metrics.
@@ -113,42 +113,33 @@ fn wait_for(prometheus: &str, query: &str) {
 }
 
 #[test]
-fn three_nodes_are_scraped_all_panels_find_data_and_a_death_is_an_alert() {
-    let mut cluster = Cluster::prepare(3);
-    let addresses: Vec<String> =
-        ports::free(4).iter().map(|port| format!("127.0.0.1:{port}")).collect();
-    let (prometheus, admins) = addresses.split_first().unwrap();
-    for (at, admin) in admins.iter().enumerate() {
-        let mut command = cluster.command(at);
-        command.args(["--admin", admin]);
-        cluster.start_with(at, command);
-    }
-    cluster.wait_until_ready();
-    let idle = get(&admins[0], "/metrics").unwrap();
+fn the_metrics_are_those_of_the_manual_and_no_label_grows() {
+    let cluster = Cluster::builder(3).frontends().start();
+    let admin = format!("127.0.0.1:{}", cluster.ports(0).admin);
+    let idle = get(&admin, "/metrics").unwrap();
     assert_eq!(rows(&idle), documented(&["kv_", "process_"]));
-    if !has("prometheus") {
-        return;
-    }
-    let dir = cluster.path("prometheus");
-    let _server = start_prometheus(&dir, prometheus, admins);
-    fs::write(dir.join("metrics"), &idle).unwrap();
-    run(Command::new("promtool")
-        .args(["check", "metrics"])
-        .stdin(File::open(dir.join("metrics")).unwrap()));
     for number in 0..50 {
-        cluster
-            .client()
-            .on_behalf_of(&format!("user-{number}"))
-            .get(format!("key-{number}"))
-            .unwrap();
+        let client = cluster.client().on_behalf_of(&format!("user-{number}"));
+        client.get(format!("key-{number}")).unwrap();
+        put(&client, number);
+    }
+    assert_eq!(get(&admin, "/metrics").unwrap().lines().count(), idle.lines().count());
+}
+
+#[test]
+#[ignore = "needs prometheus and promtool"]
+fn three_nodes_are_scraped_all_panels_find_data_and_a_death_is_an_alert() {
+    let mut cluster = Cluster::builder(3).frontends().start();
+    let admins = [0, 1, 2].map(|at| format!("127.0.0.1:{}", cluster.ports(at).admin));
+    let prometheus = &format!("127.0.0.1:{}", ports::free(1)[0]);
+    let dir = cluster.path("prometheus");
+    let _server = start_prometheus(&dir, prometheus, &admins);
+    promtool("check metrics").input(get(&admins[0], "/metrics").unwrap()).succeeds();
+    for number in 0..50 {
+        cluster.client().get(format!("key-{number}")).unwrap();
     }
     let _load = repeat(&cluster.client(), put);
     wait_for(prometheus, r#"sum(up) == 3 and sum(kv_requests_total{op="get", result="ok"}) >= 50"#);
-    assert_eq!(
-        get(&admins[0], "/metrics").unwrap().lines().count(),
-        idle.lines().count(),
-        "no label grows"
-    );
     for board in ["overview.json", "detail.json"] {
         let board: Value = fs::read_to_string(dir.join(board)).unwrap().parse().unwrap();
         for panel in board["panels"].as_array().unwrap() {

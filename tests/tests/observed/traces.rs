@@ -7,7 +7,7 @@ use std::sync::mpsc::{self, Receiver};
 use std::{fs, thread};
 
 use kv_tests::cluster::Cluster;
-use kv_tests::{build, wait};
+use kv_tests::{http, wait};
 use serde_json::Value;
 
 /// A collector: its URL, and the spans that it gets.
@@ -41,7 +41,7 @@ fn nanos(span: &Value) -> u64 {
 
 #[test]
 fn a_sampled_put_has_spans_on_all_replicas_and_no_key_leaves_the_nodes() {
-    let ((url, arriving), mut cluster) = (collector(), Cluster::prepare(3));
+    let ((url, arriving), mut cluster) = (collector(), Cluster::builder(3).prepare());
     for at in 0..3 {
         let mut command = cluster.command(at);
         command.args(["--otlp", &url, "--slow-ms", "0", "--log-format", "json", "--log-file"]);
@@ -54,16 +54,7 @@ fn a_sampled_put_has_spans_on_all_replicas_and_no_key_leaves_the_nodes() {
     let mut spans: Vec<Value> = Vec::new();
     for round in 1..=2 {
         for parent in [format!("00-{:032x}-{caller}-00", 1), format!("00-{trace}-{caller}-01")] {
-            let args = ["--endpoints", &cluster.endpoints(), "put", "secret", "secret"];
-            assert!(
-                build::kv()
-                    .env("TRACEPARENT", parent)
-                    .args(args)
-                    .output()
-                    .unwrap()
-                    .status
-                    .success()
-            );
+            cluster.kv("put secret secret").env("TRACEPARENT", parent).succeeds();
         }
         wait::until("writes with two followers each", || {
             spans.extend(arriving.try_iter());
@@ -95,16 +86,12 @@ fn a_sampled_put_has_spans_on_all_replicas_and_no_key_leaves_the_nodes() {
 
 #[test]
 fn a_put_over_http_has_the_spans_of_its_caller() {
-    let ((url, arriving), mut cluster) = (collector(), Cluster::prepare(1));
-    let (address, mut command) =
-        (format!("127.0.0.1:{}", kv_tests::ports::free(1)[0]), cluster.command(0));
-    command.args(["--otlp", &url, "--http", &address]);
-    cluster.start_with(0, command);
-    cluster.wait_until_ready();
-    let (trace, mut stream) = ("3".repeat(32), std::net::TcpStream::connect(address).unwrap());
-    let head =
-        format!("PUT /v1/keys/a HTTP/1.0\r\ntraceparent: 00-{trace}-2222222222222222-01\r\n\r\n");
-    stream.write_all(head.as_bytes()).unwrap();
+    let (url, arriving) = collector();
+    let cluster = Cluster::builder(1).frontends().options(&["--otlp", &url]).start();
+    let trace = "3".repeat(32);
+    let header = format!("traceparent: 00-{trace}-2222222222222222-01\r\n");
+    let address = ("127.0.0.1", cluster.ports(0).http);
+    let _stream = http::send(address, "PUT /v1/keys/a", &header, b"").unwrap();
     wait::until("a span", || {
         arriving.try_iter().find(|it| it["name"] == "write" && it["traceId"] == *trace)
     });

@@ -2,7 +2,6 @@
 
 use std::io::{self, Read as _};
 use std::net::{Shutdown, TcpListener, TcpStream};
-use std::process::Command;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::Duration;
@@ -12,13 +11,19 @@ use kv_client::blocking::Client;
 use kv_client::values::Plan;
 use kv_core::rng::Rng;
 use kv_tests::cluster::Cluster;
+use kv_tests::run::Run;
 use kv_tests::s3::{S3, SECRET};
 use kv_tests::wait;
 
-use super::{await_restore_point, await_status, command, export, kv, run, script, start, with};
+use super::{await_restore_point, await_status, export, script};
 
 const URL: &str = "s3://backups/kv";
 const ACCOUNTS: u64 = 20;
+
+/// Lets a run of `kv` use the server.
+fn with_s3(s3: &S3, run: Run) -> Run {
+    Run::new(s3.configure(run.line("--timeout 60").into_command()))
+}
 
 fn transfer_until(client: &Client, is_over: &AtomicBool) {
     let mut rng: Rng = Rng::fork(1, "transfers");
@@ -34,13 +39,15 @@ fn transfer_until(client: &Client, is_over: &AtomicBool) {
 }
 
 #[test]
+#[ignore = "needs .ci/servers and curl"]
 fn a_destroyed_cluster_is_restored_with_four_times_the_shards() {
     static IS_OVER: AtomicBool = AtomicBool::new(false);
-    let Some(s3) = S3::start() else { return };
-    let schedule: String =
-        format!("--backup-to {URL} --backup-continuous --backup-every 8s --backup-keep 1");
-    let mut source: Cluster =
-        start(3, |_, it| with(s3.configure(it), &format!("--shards 2 {schedule}")));
+    let s3 = S3::start();
+    let schedule =
+        ["--backup-to", URL, "--backup-continuous", "--backup-every=8s", "--backup-keep=1"];
+    let mut source = Cluster::builder(3).options(&schedule).options(&["--shards=2"]).prepare();
+    (0..3).for_each(|at| source.start_with(at, s3.configure(source.command(at))));
+    source.wait_until_ready();
     let client: Client = source.client().with_deadline(Duration::from_secs(2));
     let transfers = thread::spawn(move || transfer_until(&client, &IS_OVER));
     let runner: usize = wait::until("a node has taken a backup", || {
@@ -70,13 +77,14 @@ fn a_destroyed_cluster_is_restored_with_four_times_the_shards() {
     transfers.join().unwrap();
 
     // The replacement has the old settings, and must leave the backups alone.
-    let target: Cluster =
-        start(1, |_, it| with(s3.configure(it), &format!("--shards 8 {schedule}")));
+    let mut target = Cluster::builder(1).options(&schedule).options(&["--shards=8"]).prepare();
+    target.start_with(0, s3.configure(target.command(0)));
+    target.wait_until_ready();
     await_status(&target, "it notices foreign backups", |it| {
         it["backups"]["error"].to_string().contains("another cluster")
     });
-    run(s3.configure(command(&target, &format!("backup verify {URL}"))), 0);
-    run(s3.configure(command(&target, &format!("restore {URL}"))), 0);
+    with_s3(&s3, target.kv("backup verify").arg(URL)).succeeds();
+    with_s3(&s3, target.kv("restore").arg(URL)).succeeds();
     let balances: Vec<i64> = (0..ACCOUNTS)
         .map(|it| target.client().counter(format!("account{it}")).add(0).unwrap())
         .collect();
@@ -84,9 +92,9 @@ fn a_destroyed_cluster_is_restored_with_four_times_the_shards() {
         balances.iter().sum::<i64>() == 0 && balances.iter().any(|it| *it != 0),
         "{balances:?}"
     );
-    assert!(kv(&target, "user list", 0).contains("ann"));
-    assert!(kv(&target, "sql SELECT\tn+1\tFROM\tt", 0).contains("42"));
-    assert!(kv(&target, "index find by-mail a", 0).contains("u/1"));
+    target.kv("user list").succeeds().says("ann");
+    target.kv("sql").arg("SELECT n + 1 FROM t").succeeds().says("42");
+    target.kv("index find by-mail a").succeeds().says("u/1");
 }
 
 /// A port that leads to the server until one connection has sent `bytes`, and is closed from then on.
@@ -113,14 +121,15 @@ fn failing_after(bytes: u64, server: u16) -> u16 {
 }
 
 #[test]
+#[ignore = "needs .ci/servers and curl"]
 fn failures_are_explained_and_leave_no_backup() {
-    let Some(s3) = S3::start() else { return };
+    let s3 = S3::start();
     let wrong: String = format!("{SECRET}-wrong");
-    let mut cluster: Cluster = start(1, |_, it| {
-        let mut command: Command = with(s3.configure(it), &format!("--shards 2 --backup-to {URL}"));
-        command.env("AWS_SECRET_ACCESS_KEY", &wrong);
-        command
-    });
+    let mut cluster = Cluster::builder(1).options(&["--backup-to", URL]).prepare();
+    let mut node = s3.configure(cluster.command(0));
+    node.env("AWS_SECRET_ACCESS_KEY", &wrong);
+    cluster.start_with(0, node);
+    cluster.wait_until_ready();
     // Too much for one part, even when it is compressed.
     let mut rng: Rng = Rng::fork(1, "values");
     for key in 0..10 {
@@ -132,7 +141,7 @@ fn failures_are_explained_and_leave_no_backup() {
     });
     let log: String = cluster.node(0).log();
     assert!(log.contains("access was denied") && !log.contains(SECRET), "{log}");
-    let remote = |words: &str| s3.configure(command(&cluster, words));
+    let remote = |words: &str| with_s3(&s3, cluster.kv(words));
     let outage: String = format!("http://127.0.0.1:{}", failing_after(4 << 20, s3.port));
     for (url, setting, expected) in [
         (URL, Some(("AWS_SECRET_ACCESS_KEY", &wrong[..])), "access was denied"),
@@ -142,16 +151,18 @@ fn failures_are_explained_and_leave_no_backup() {
         ("s3://missing/kv", None, "bucket does not exist"),
         (&format!("s3://id:{SECRET}@backups/kv"), None, "must have the form"),
     ] {
-        let mut backup: Command = remote(&format!("backup {url}"));
-        backup.envs(setting);
-        let text: String = run(backup, 2);
-        assert!(text.contains(expected) && !text.contains(SECRET), "{expected}: {text}");
+        let mut backup = remote(&format!("backup {url}"));
+        if let Some((name, value)) = setting {
+            backup = backup.env(name, value);
+        }
+        let text = backup.exits(2).says(expected).all();
+        assert!(!text.contains(SECRET), "{text}");
     }
-    assert!(run(remote(&format!("backup verify {URL}")), 1).contains("no .kvb files"));
+    remote(&format!("backup verify {URL}")).exits(1).says("no .kvb files");
 
-    run(remote(&format!("backup {URL}")), 0);
-    kv(&cluster, "delete 3", 0);
-    assert!(run(remote(&format!("backup {URL}")), 0).contains("incremental"));
-    run(remote(&format!("restore {URL} --only default --into copy")), 0);
+    remote(&format!("backup {URL}")).succeeds();
+    cluster.kv("delete 3").succeeds();
+    remote(&format!("backup {URL}")).succeeds().says("incremental");
+    remote(&format!("restore {URL} --only default --into copy")).succeeds();
     assert!(export(&cluster, "--keyspace copy") == export(&cluster, ""));
 }

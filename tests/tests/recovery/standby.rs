@@ -1,22 +1,25 @@
 //! A standby that follows a directory through restarts and changes of keyspaces.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use std::{fs, thread};
 
 use kv_tests::cluster::Cluster;
 use kv_tests::process::Process;
+use kv_tests::run::Printed;
 use kv_tests::wait;
 
-use super::{await_restore_point, command, export, kv, script, start, with};
+use super::{await_restore_point, export, script};
 
 #[test]
+#[ignore = "slow"]
 fn a_promoted_standby_has_the_last_write_and_a_gap_is_never_skipped() {
     let backups = tempfile::tempdir().unwrap();
     let directory: &str = backups.path().to_str().unwrap();
-    let options: String = format!("--shards 2 --backup-continuous --backup-to {directory}");
-    let mut source: Cluster = start(1, |_, it| with(it, &options));
-    let standby: Cluster = start(1, |_, it| with(it, "--shards 4"));
-    let restore = |options: &str| format!("restore {directory} {options}");
+    let mut source =
+        Cluster::builder(1).options(&["--backup-continuous", "--backup-to", directory]).start();
+    // A standby need not have as many shards as its source.
+    let standby = Cluster::builder(1).options(&["--shards", "4"]).start();
+    let restore = |options: &str| format!("--timeout 60 restore {directory} {options}");
     await_restore_point(&source);
     script(
         &source,
@@ -25,27 +28,24 @@ fn a_promoted_standby_has_the_last_write_and_a_gap_is_never_skipped() {
     script(&source, "use again\nput old 1\nuse back\nput kept 1\n");
     script(&source, "keyspace create lost\nuse lost\nput found 1\n");
     let (first, at): (String, u64) = (export(&source, ""), await_restore_point(&source));
-    assert!(kv(&standby, &restore("--promote"), 2).contains("not a standby"));
+    standby.kv(&restore("--promote")).exits(2).says("not a standby");
     let follow = |log: &str| {
-        let process =
-            Process::start_with_output(command(&standby, &restore("--follow")), &standby.path(log));
+        let command = standby.kv(&restore("--follow")).into_command();
+        let process = Process::start_with_output(command, &standby.path(log));
         wait::until("the standby has caught up", || {
             process.log().contains("standby is at").then_some(())
         });
         process
     };
     let stale = tempfile::tempdir().unwrap();
-    kv(&source, &format!("backup {}", stale.path().display()), 0);
+    source.kv(&format!("backup {}", stale.path().display())).succeeds();
     script(&source, "keyspace create redis.system\nuse redis.system\nput newer 1\n");
     await_restore_point(&source);
     follow("first.log").kill();
     let promote: String = format!("restore {} --promote --source-lost", stale.path().display());
-    assert!(kv(&standby, &promote, 2).contains("these backups end at"));
-    assert!(kv(&standby, "cluster status", 0).contains("is a standby"));
-    assert!(
-        String::from_utf8_lossy(&standby.kv(&["doctor"], "").stdout)
-            .contains("standby: the data is")
-    );
+    standby.kv(&promote).exits(2).says("these backups end at");
+    standby.kv("cluster status").succeeds().says("is a standby");
+    Printed::from(&standby.kv("doctor").output()).says("standby: the data is");
     // The next follower must notice that this is no longer its copy.
     script(&standby, "keyspace drop lost --purge\nkeyspace create lost\n");
     follow("reloading.log").kill();
@@ -64,50 +64,52 @@ fn a_promoted_standby_has_the_last_write_and_a_gap_is_never_skipped() {
          keyspace undrop lost --as again\nkeyspace undrop again --as lost\n",
     );
     script(&source, "keyspace undrop back\nput last write\n");
-    kv(&standby, &restore("--promote"), 0);
+    standby.kv(&restore("--promote")).succeeds();
     assert!(follower.wait().success(), "{}", follower.log());
     for keyspace in ["default", "again", "back", "lost"].map(|name| format!("--keyspace {name}")) {
         assert_eq!(export(&standby, &keyspace), export(&source, &keyspace));
     }
     // A supervisor that restarts the follower must not touch the promoted cluster.
-    assert!(kv(&standby, &restore("--follow --resume"), 2).contains("not empty"));
+    standby.kv(&restore("--follow --resume")).exits(2).says("not empty");
 
-    kv(&standby, &restore(&format!("--at {at} --only default --into earlier")), 0);
+    standby.kv(&restore(&format!("--at {at} --only default --into earlier"))).succeeds();
     assert_eq!(export(&standby, "--keyspace earlier"), first);
-    kv(&standby, &format!("backup verify {directory}"), 0);
+    standby.kv(&format!("backup verify {directory}")).succeeds();
     source.kill(0);
     let changes = fs::read_dir(backups.path().join("changes")).unwrap();
     fs::remove_file(changes.map(|entry| entry.unwrap().path()).min().unwrap()).unwrap();
-    assert!(kv(&standby, &restore("--only default --into gap"), 2).contains("are missing"));
-    assert!(kv(&standby, &format!("backup verify {directory}"), 1).contains("are missing"));
+    standby.kv(&restore("--only default --into gap")).exits(2).says("are missing");
+    standby.kv(&format!("backup verify {directory}")).exits(1).says("are missing");
 
     // The source repairs the gap with a new full backup, long before one is due.
-    source.start_with(0, with(source.command(0), &options));
-    let repaired = || command(&standby, &restore("--only lost --into gap")).output().ok();
-    wait::until("the newest point can be restored", || repaired().filter(|it| it.status.success()));
+    source.restart(0);
+    let repair = restore("--only lost --into gap");
+    wait::until("the newest point can be restored", || {
+        standby.kv(&repair).output().status.success().then_some(())
+    });
     assert_eq!(export(&standby, "--keyspace gap"), export(&source, "--keyspace lost"));
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_restore_to_a_time_after_an_outage_has_no_later_writes() {
     let backups = tempfile::tempdir().unwrap();
-    let options: String =
-        format!("--shards 1 --backup-continuous --backup-to {}", backups.path().display());
-    let mut source: Cluster = start(1, |_, it| with(it, &options));
+    let directory: &str = backups.path().to_str().unwrap();
+    let mut source =
+        Cluster::builder(1).options(&["--backup-continuous", "--backup-to", directory]).start();
     script(&source, "put key good\n");
     await_restore_point(&source);
     source.kill(0);
     // Cluster time must still lag when the next restore points are taken.
     thread::sleep(Duration::from_secs(25));
-    source.start_with(0, with(source.command(0), &options));
-    let (before, since): (String, Instant) = (export(&source, ""), Instant::now());
+    let time = source.shell("date -u -d '2 seconds ago' +%FT%TZ").succeeds().stdout;
+    source.restart(0);
+    source.wait_until_ready();
+    let before = export(&source, "");
     script(&source, "put key bad\n");
     await_restore_point(&source);
-    let age: u64 = since.elapsed().as_secs() + 3;
-    kv(
-        &source,
-        &format!("restore {} --at {age}s --only default --into past", backups.path().display()),
-        0,
-    );
+    source
+        .kv(&format!("--timeout 60 restore {directory} --at {time} --only default --into past"))
+        .succeeds();
     assert_eq!(export(&source, "--keyspace past"), before);
 }

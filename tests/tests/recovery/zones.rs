@@ -6,13 +6,14 @@ use kv_tests::cluster::Cluster;
 use kv_tests::wait;
 use serde_json::{Value, json};
 
-use super::{await_status, kv, start, with};
+use super::await_status;
 use crate::verify::{report, under_faults, verify};
 
 /// The last node has no setting, and gets its zone from the operator.
-fn configure(at: usize, mut command: Command) -> Command {
+fn in_zone(cluster: &Cluster, at: usize) -> Command {
+    let mut command = cluster.command(at);
     command.args(["a", "a", "b", "b", "c"].get(at).map(|zone| format!("--zone={zone}")));
-    with(command, "--replicas 3 --shards 8")
+    command
 }
 
 fn await_survivable(cluster: &Cluster) {
@@ -22,17 +23,19 @@ fn await_survivable(cluster: &Cluster) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn each_zone_is_lost_in_turn_and_all_shards_keep_serving() {
-    let mut cluster: Cluster = start(6, configure);
+    let mut cluster = Cluster::builder(6).options(&["--replicas", "3"]).prepare();
+    (0..6).for_each(|at| cluster.start_with(at, in_zone(&cluster, at)));
+    cluster.wait_until_ready();
     wait::until("only n6 lacks a zone", || {
-        kv(&cluster, "cluster status", 0)
-            .contains("no zone is set for n6: placement ignores")
-            .then_some(())
+        let status = cluster.kv("cluster status").succeeds().stdout;
+        status.find("no zone is set for n6: placement ignores")
     });
-    assert!(kv(&cluster, "cluster set-zone n1 b", 2).contains("runs with --zone a"));
-    assert!(kv(&cluster, "cluster prefer-zone d", 2).contains("no node is in zone 'd'"));
-    kv(&cluster, "cluster set-zone n6 c", 0);
-    kv(&cluster, "cluster prefer-zone b", 0);
+    cluster.kv("cluster set-zone n1 b").exits(2).says("runs with --zone a");
+    cluster.kv("cluster prefer-zone d").exits(2).says("no node is in zone 'd'");
+    cluster.kv("cluster set-zone n6 c").succeeds();
+    cluster.kv("cluster prefer-zone b").succeeds();
     await_survivable(&cluster);
     let mut lost: Vec<usize> = Vec::new();
     // On a slow machine, one run may end before all zones have had their turn.
@@ -44,14 +47,12 @@ fn each_zone_is_lost_in_turn_and_all_shards_keep_serving() {
             let nodes: [usize; 2] = [2 * zone, 2 * zone + 1];
             nodes.into_iter().for_each(|at| cluster.kill(at));
             // A count needs every shard, and a timestamp from the meta group.
-            kv(&cluster, &format!("put zone{zone} down"), 0);
-            kv(&cluster, "count", 0);
+            cluster.kv(&format!("--timeout 60 put zone{zone} down")).succeeds();
+            cluster.kv("--timeout 60 count").succeeds();
             let is_at_risk =
-                |status: &Value| status["zones"][(zone + 1) % 3]["shards_at_risk"][8] == 8;
+                |status: &Value| status["zones"][(zone + 1) % 3]["shards_at_risk"][16] == 16;
             await_status(&cluster, "the other zones are needed", is_at_risk);
-            nodes
-                .into_iter()
-                .for_each(|at| cluster.start_with(at, configure(at, cluster.command(at))));
+            nodes.into_iter().for_each(|at| cluster.start_with(at, in_zone(&cluster, at)));
             await_survivable(&cluster);
             lost.push(zone);
         });

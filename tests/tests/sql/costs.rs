@@ -12,9 +12,10 @@ use kv_core::op::Page;
 use kv_core::time::Instant;
 use kv_core::txn::Age;
 use kv_task::Store;
+use kv_tests::Scale;
 use kv_tests::cluster::Cluster;
 
-/// A client that counts the steps of its transactions.
+/// A client that counts the steps of its transactions. Abandoning one is a step too.
 #[derive(Clone)]
 struct Counting(Client, Arc<AtomicU64>);
 
@@ -23,7 +24,7 @@ impl Store for Counting {
 
     async fn call(&self, call: Call) -> Result<Answer, ClientError> {
         self.1.fetch_add(matches!(call, Call::Txn { .. }).into(), Relaxed);
-        // Nothing is ever committed to this table. Without its round trips, 10,000 statements stay far from the time
+        // Nothing is ever committed to this table. Without its round trips, the statements stay far from the time
         // limit of a transaction on a slow machine.
         if let Call::Txn { op: TxnOp::Select(select), .. } = &call
             && select.shape.prefix.bytes == "uncommitted/"
@@ -38,6 +39,7 @@ impl Store for Counting {
     }
 
     fn abandon(&self, txn: TxnHandle) {
+        self.1.fetch_add(1, Relaxed);
         self.0.abandon(txn);
     }
 
@@ -51,24 +53,35 @@ impl Store for Counting {
 }
 
 #[test]
+fn a_dropped_session_abandons_its_transaction_at_once() {
+    let cluster = Cluster::start(1);
+    let client = cluster.client();
+    let steps = Arc::<AtomicU64>::default();
+    let store = Counting(client.store().clone(), Arc::clone(&steps));
+    let mut sql = Engine::default().session(store, KeyspaceId::DEFAULT);
+    for text in ["BEGIN", "DELETE FROM keys"] {
+        client.wait(sql.query(text, &[])).unwrap();
+    }
+    steps.store(0, Relaxed);
+    drop(sql);
+    assert_eq!(steps.load(Relaxed), 1);
+}
+
+#[test]
 fn work_of_a_transaction_grows_linearly_with_its_statements() {
-    let mut cluster = Cluster::prepare(1);
-    let mut node = cluster.command(0);
     // Each lookup asks all shards.
-    node.args(["--shards", "1"]);
-    cluster.start_with(0, node);
-    cluster.wait_until_ready();
-    super::command(&cluster, "cluster upgrade");
+    let cluster = Cluster::builder(1).options(&["--shards", "1"]).start();
     let (client, steps) =
         (cluster.client().with_deadline(Duration::from_secs(120)), Arc::<AtomicU64>::default());
     let mut sql = Engine::default()
         .session(Counting(client.store().clone(), Arc::clone(&steps)), KeyspaceId::DEFAULT);
     let mut run = |text: &str| client.wait(sql.query(text, &[])).unwrap();
+    let row_count = if Scale::from_env() == Scale::Full { 10_000 } else { 1_000 };
     // Column `b` has no index.
     for (name, source, column, count) in [
         ("hashes", "HASH", "a", 100),
         ("scanned", "JSON", "b", 100),
-        ("uncommitted", "JSON", "a", 10_000),
+        ("uncommitted", "JSON", "a", row_count),
     ] {
         run(&format!("CREATE TABLE {name} (id INT PRIMARY KEY, a INT, b INT) ON {source}"));
         run(&format!("CREATE INDEX {name} ON {name} (a)"));

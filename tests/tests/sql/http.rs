@@ -2,7 +2,7 @@
 
 use std::thread;
 
-use kv_tests::doors::Doors;
+use kv_tests::cluster::Cluster;
 use serde_json::{Value, json};
 
 use crate::http::api::{Answer, Api};
@@ -16,8 +16,8 @@ pub(super) fn hold_lock(api: &Api) -> String {
 
 #[test]
 fn statements_of_a_request_commit_together_once_and_under_their_lock() {
-    let doors = Doors::start(1);
-    let (port, api) = (doors.http[0], Api::at(doors.http[0]));
+    let cluster = Cluster::builder(1).frontends().start();
+    let (port, api) = (cluster.ports(0).http, Api::at(cluster.ports(0).http));
     let sql = |text: &str| api.post("/v1/sql", &json!({ "sql": text }));
     sql("CREATE TABLE t (n INT) ON JSON PREFIX 't/'").ok();
     sql("INSERT INTO t VALUES ('t/a', 100); INSERT INTO t VALUES ('t/b', 0)").ok();
@@ -74,10 +74,10 @@ fn statements_of_a_request_commit_together_once_and_under_their_lock() {
     let guarded = |token: &str| api.post(&format!("/v1/sql?lock=job&token={token}"), &increment);
     assert_eq!(guarded("1").error(), "412 not_holder");
     assert_eq!(guarded(&token).lines()[1], json!({ "row": [16] }));
-    super::kv(&doors.cluster, &["--guard", "job:1", "DELETE FROM t"], "", 1);
+    cluster.kv("sql --guard job:1").arg("DELETE FROM t").exits(1);
     let guard: String = format!("job:{token}");
     assert_eq!(
-        super::kv(&doors.cluster, &["--guard", &guard, "DELETE FROM t"], "", 0).0,
+        cluster.kv("sql --guard").args([&guard, "DELETE FROM t"]).succeeds().stdout,
         "2 rows changed\n"
     );
 }

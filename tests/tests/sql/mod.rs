@@ -21,7 +21,7 @@ const ORDERS: &str = "CREATE TABLE orders (total INTEGER, city TEXT PATH '$.to.c
     ON JSON PREFIX 'o/'";
 
 fn started() -> (Cluster, Client, Session) {
-    let cluster = Cluster::raised(1);
+    let cluster = Cluster::start(1);
     let (client, mut sql): (Client, Session) = (cluster.client(), cluster.client().sql());
     [USERS, ORDERS].into_iter().for_each(|table| _ = sql.query(table, &[]).unwrap());
     (cluster, client, sql)
@@ -36,22 +36,6 @@ fn texts(sql: &mut Session, text: &str) -> Vec<String> {
 fn refused(sql: &mut Session, text: &str, words: &str) {
     let error: Error = sql.query(text, &[]).and_then(|rows| rows.all()).expect_err(text);
     assert!(error.to_string().contains(words), "{text}: {error}");
-}
-
-/// Runs `kv sql`, which ends with this code, and returns its output and its errors.
-#[track_caller]
-fn kv(cluster: &Cluster, args: &[&str], input: &str, code: i32) -> (String, String) {
-    let output = cluster.kv(&[&["sql"], args].concat(), input);
-    assert_eq!(output.status.code(), Some(code), "{args:?}: {output:?}");
-    (String::from_utf8(output.stdout).unwrap(), String::from_utf8(output.stderr).unwrap())
-}
-
-/// Runs `kv` with these space-separated arguments, which must succeed, and returns its output.
-#[track_caller]
-fn command(cluster: &Cluster, line: &str) -> String {
-    let output = cluster.kv(&line.split(' ').collect::<Vec<&str>>(), "");
-    assert!(output.status.success(), "{line}: {output:?}");
-    String::from_utf8(output.stdout).unwrap()
 }
 
 #[test]
@@ -136,7 +120,7 @@ fn transaction_that_has_failed_takes_no_further_statements() {
         sql.query(text, &[]).unwrap();
     }
     drop(sql);
-    client.with_deadline(Duration::from_secs(5)).hash("user/1").set("name", "free").unwrap();
+    client.hash("user/1").set("name", "free").unwrap();
 }
 
 #[test]
@@ -205,38 +189,37 @@ fn command_takes_files_as_people_save_them_and_keeps_text_as_text() {
         'a,\"b\";', NULL); /* ; */;\r\nselect NAME, age from users";
     let utf16: Vec<u8> = script.encode_utf16().flat_map(u16::to_le_bytes).collect();
     fs::write(cluster.path("people.sql"), utf16).unwrap();
-    let printed = kv(
-        &cluster,
-        &["--format", "csv", "--file", cluster.path("people.sql").to_str().unwrap()],
-        "",
-        0,
-    );
-    assert_eq!(
-        printed,
-        ("NAME,age\n$'=1+1',-3\n\"a,\"\"b\"\";\",\n".into(), "2 rows changed\n".into())
-    );
+    let printed = cluster.kv("sql --format csv --file people.sql").succeeds();
+    assert_eq!(printed.stdout, "NAME,age\n$'=1+1',-3\n\"a,\"\"b\"\";\",\n");
+    assert_eq!(printed.stderr, "2 rows changed\n");
     let query: &str = "SELECT ?2 AS z, age FROM users WHERE age = ?1";
     assert_eq!(
-        kv(&cluster, &[query, "--param", "-3", "--param", "\x1b", "--output", "json"], "", 0).0,
+        cluster
+            .kv("sql")
+            .args([query, "--param", "-3", "--param", "\x1b", "--output", "json"])
+            .succeeds()
+            .stdout,
         "{\"z\":\"\\u001b\",\"age\":-3}\n"
     );
-    assert!(!kv(&cluster, &[query, "--param", "-3", "--param", "\x1b"], "", 0).0.contains('\x1b'));
-
-    assert!(kv(&cluster, &[], "DELETE FROM users;\nSELECT FROM", 2).1.contains("line 2, column 8"));
-    assert!(kv(&cluster, &[], "BEGIN; DELETE FROM users", 2).1.contains("without COMMIT"));
-    let (_, error) = kv(
-        &cluster,
-        &[],
-        "UPDATE users SET age = 1;\nINSERT INTO users VALUES ('user/1', 'a', 1)",
-        4,
-    );
-    assert!(error.contains("line 2: stopped after 1 committed change"), "{error}");
-
-    let backup: String = cluster.path("all.kvb").to_str().unwrap().to_owned();
-    let other = Cluster::raised(1);
     assert!(
-        cluster.kv(&["backup", &backup], "").status.success()
-            && other.kv(&["restore", &backup], "").status.success()
+        !cluster
+            .kv("sql")
+            .args([query, "--param", "-3", "--param", "\x1b"])
+            .succeeds()
+            .stdout
+            .contains('\x1b')
     );
-    assert_eq!(kv(&other, &["SELECT sum(age) AS n FROM users"], "", 0).0, "n\n2\n(1 row)\n");
+
+    cluster.kv("sql").input("DELETE FROM users;\nSELECT FROM").exits(2).says("line 2, column 8");
+    cluster.kv("sql").input("BEGIN; DELETE FROM users").exits(2).says("without COMMIT");
+    let script = "UPDATE users SET age = 1;\nINSERT INTO users VALUES ('user/1', 'a', 1)";
+    cluster.kv("sql").input(script).exits(4).says("line 2: stopped after 1 committed change");
+
+    let other = Cluster::start(1);
+    cluster.kv("backup all.kvb").succeeds();
+    other.kv("restore").arg(cluster.path("all.kvb")).succeeds();
+    assert_eq!(
+        other.kv("sql").arg("SELECT sum(age) AS n FROM users").succeeds().stdout,
+        "n\n2\n(1 row)\n"
+    );
 }

@@ -6,7 +6,6 @@
 //! The generator keeps to what SQL decides: a limit has a total order, and sums of floats are exact.
 
 use std::fmt::Write as _;
-use std::fs::{self, File};
 use std::process::Command;
 
 use kv_client::blocking::{Rows, Session};
@@ -14,6 +13,7 @@ use kv_client::sql::{Engine, Scalar};
 use kv_core::rng::Rng;
 use kv_tests::Scale;
 use kv_tests::cluster::Cluster;
+use kv_tests::run::{Printed, Run};
 use serde_json::{Value, json};
 
 const KEY_COUNT: u64 = 60;
@@ -210,6 +210,7 @@ fn settled(rows: &[Value], is_ordered: bool) -> Vec<String> {
 }
 
 #[test]
+#[ignore = "needs sqlite3"]
 fn sqlite_agrees_on_generated_statements() {
     let create = |source: &str, is_indexed: bool| match (source, is_indexed) {
         // SQLite, and one table with the new rules whose primary key hides the built-in column.
@@ -220,6 +221,7 @@ fn sqlite_agrees_on_generated_statements() {
 }
 
 #[test]
+#[ignore = "needs sqlite3"]
 fn sqlite_agrees_on_tables_with_a_primary_key() {
     let create = |source: &str, _| {
         format!("CREATE TABLE t ({KEYED_COLUMNS}) {source}; CREATE UNIQUE INDEX u ON t (t)")
@@ -234,10 +236,7 @@ fn compare(
     (queries, writes): (&str, &str),
     count: usize,
 ) {
-    if Command::new("sqlite3").arg("--version").output().is_err() {
-        assert!(std::env::var_os("CI").is_none(), "sqlite3 is not installed");
-        return eprintln!("skipped: sqlite3 is not installed");
-    }
+    kv_tests::require("sqlite3");
     let (mut generator, count) = (
         Generator(Rng::fork(1, "sql")),
         if Scale::from_env() == Scale::Full { count * 200 / 3 } else { count },
@@ -259,7 +258,7 @@ fn compare(
         }
         steps.extend(is_transaction.then(|| generator.any(&["COMMIT", "ROLLBACK"]).to_owned()));
     }
-    let cluster = Cluster::raised(1);
+    let cluster = Cluster::start(1);
     let mut script: String = format!(".mode quote\n{};\n", create("", false));
     for step in &steps {
         let changes: &str = if ["INSERT", "UPDATE", "DELETE"].iter().any(|it| step.starts_with(it))
@@ -270,14 +269,8 @@ fn compare(
         };
         writeln!(script, "{};\n{changes}\n.print ---", step.replace('$', "t")).unwrap();
     }
-    fs::write(cluster.path("script.sql"), script).unwrap();
-    let output = Command::new("sqlite3")
-        .arg(":memory:")
-        .stdin(File::open(cluster.path("script.sql")).unwrap())
-        .output()
-        .unwrap();
-    let (printed, errors) =
-        (String::from_utf8(output.stdout).unwrap(), String::from_utf8(output.stderr).unwrap());
+    let output = Run::new(Command::new("sqlite3")).arg(":memory:").input(script).output();
+    let Printed { stdout: printed, stderr: errors } = Printed::from(&output);
     assert_eq!(errors.lines().find(|line| !line.contains("UNIQUE constraint")), None);
     let answers: Vec<Vec<Value>> =
         printed.split_terminator("---\n").map(|it| it.lines().map(theirs).collect()).collect();

@@ -2,13 +2,16 @@
 
 use kv_tests::cluster::Cluster;
 
-use super::{USERS, command, kv};
+use super::USERS;
 
 /// The rows of the last statement in CSV, separated by spaces.
 #[track_caller]
 fn rows(cluster: &Cluster, text: &str) -> String {
-    kv(cluster, &["--format", "csv", text], "", 0)
-        .0
+    cluster
+        .kv("sql --format csv")
+        .arg(text)
+        .succeeds()
+        .stdout
         .lines()
         .skip(1)
         .collect::<Vec<&str>>()
@@ -17,7 +20,7 @@ fn rows(cluster: &Cluster, text: &str) -> String {
 
 #[track_caller]
 fn rejected(cluster: &Cluster, text: &str, words: &str) {
-    let output = cluster.kv(&["sql", text], "");
+    let output = cluster.kv("sql").arg(text).output();
     assert!(
         !output.status.success() && String::from_utf8_lossy(&output.stderr).contains(words),
         "{text}: {output:?}"
@@ -26,10 +29,10 @@ fn rejected(cluster: &Cluster, text: &str, words: &str) {
 
 #[test]
 fn writes_keep_unreadable_values_until_they_are_repaired() {
-    let cluster = &Cluster::raised(1);
+    let cluster = &Cluster::start(1);
     for number in [2, 3] {
-        command(cluster, &format!("hash set HASH/{number} age 40.5 n {number}"));
-        command(cluster, &format!(r#"put JSON/{number} {{"age":40.5,"n":{number}}}"#));
+        cluster.kv(&format!("hash set HASH/{number} age 40.5 n {number}")).succeeds();
+        cluster.kv(&format!(r#"put JSON/{number} {{"age":40.5,"n":{number}}}"#)).succeeds();
     }
     for source in ["HASH", "JSON"] {
         let on = |text: &str| text.replace('$', source);
@@ -77,18 +80,18 @@ fn writes_keep_unreadable_values_until_they_are_repaired() {
     }
     rows(cluster, "CREATE TABLE nested (x INT PATH '$.a.x')");
     for value in ["42", "[1,2]", r#"{"a":"keep"}"#] {
-        command(cluster, &format!("put nested/1 {value}"));
+        cluster.kv(&format!("put nested/1 {value}")).succeeds();
         rejected(cluster, "DELETE FROM nested WHERE x IS NULL", "that can hold column 'x'");
     }
-    command(cluster, r#"put nested/2 {"a":null}"#);
+    cluster.kv(r#"put nested/2 {"a":null}"#).succeeds();
     let delete = "DELETE FROM nested WHERE x IS NULL OR key = 'nested/1' RETURNING key";
     assert_eq!(rows(cluster, delete), "nested/1 nested/2");
 }
 
 #[test]
 fn new_tables_read_booleans_and_each_index_serves_only_its_own_rules() {
-    let cluster = &Cluster::raised(1);
-    command(cluster, r#"put new/1 {"paid":true,"qty":2.0}"#);
+    let cluster = &Cluster::start(1);
+    cluster.kv(r#"put new/1 {"paid":true,"qty":2.0}"#).succeeds();
     rows(
         cluster,
         "CREATE TABLE old (paid INT, qty INT) ON JSON PREFIX 'new/'; CREATE INDEX v1 ON old (qty)",
@@ -106,7 +109,7 @@ fn new_tables_read_booleans_and_each_index_serves_only_its_own_rules() {
         assert_eq!(rows(cluster, &query), found);
     }
     rows(cluster, "UPDATE new SET paid = NOT paid, qty = qty + 1");
-    assert_eq!(command(cluster, "get new/1").trim(), r#"{"paid":false,"qty":3}"#);
+    assert_eq!(cluster.kv("get new/1").succeeds().stdout.trim(), r#"{"paid":false,"qty":3}"#);
     rejected(cluster, "UPDATE new SET paid = 2", "only TRUE, FALSE");
 
     rejected(cluster, "ALTER TABLE old ADD COLUMN sent BOOLEAN", "rules of release 0.3.0");
@@ -115,29 +118,29 @@ fn new_tables_read_booleans_and_each_index_serves_only_its_own_rules() {
         "ALTER TABLE old ADD COLUMN size SMALLINT; ALTER TABLE old ADD IF NOT EXISTS size INT",
     );
     assert_eq!(
-        command(cluster, "--keyspace kv.system get table/default/old").trim(),
+        cluster.kv("--keyspace kv.system get table/default/old").succeeds().stdout.trim(),
         r#"CREATE TABLE "old" ("paid" INTEGER, "qty" INTEGER, "size" INTEGER) ON JSON PREFIX 'new/'"#
     );
 }
 
 #[test]
 fn primary_key_forms_the_key_and_not_null_binds_writes() {
-    let cluster = &Cluster::raised(1);
+    let cluster = &Cluster::start(1);
     rows(
         cluster,
         "CREATE TABLE t (id INT PRIMARY KEY, name VARCHAR(4) NOT NULL); INSERT INTO t VALUES (1, 'ann')",
     );
-    assert_eq!(command(cluster, "get t/1").trim(), r#"{"id":1,"name":"ann"}"#);
+    assert_eq!(cluster.kv("get t/1").succeeds().stdout.trim(), r#"{"id":1,"name":"ann"}"#);
     assert_eq!(
         rows(cluster, "DESCRIBE t"),
         "id,INTEGER,PRIMARY KEY,key name,TEXT,NOT NULL,$.name:text"
     );
-    command(cluster, r#"put t/2 {"id":1}"#);
-    command(cluster, "put t/01 {}");
+    cluster.kv(r#"put t/2 {"id":1}"#).succeeds();
+    cluster.kv("put t/01 {}").succeeds();
     assert_eq!(rows(cluster, "SELECT key, * FROM t"), "t/01,, t/1,1,ann t/2,2,");
     let upsert = "INSERT INTO t VALUES (1, 'al') ON CONFLICT (id) DO UPDATE SET id = excluded.id, name = excluded.name";
     assert_eq!(rows(cluster, &format!("{upsert} RETURNING *")), "1,al");
-    command(cluster, "list push-back t/9 a");
+    cluster.kv("list push-back t/9 a").succeeds();
     for (text, words) in [
         ("INSERT INTO t VALUES (9, '') ON CONFLICT DO NOTHING", "another data type"),
         ("INSERT INTO t VALUES (1, '') ON CONFLICT DO UPDATE SET id = 2", "only once"),
@@ -158,8 +161,8 @@ fn primary_key_forms_the_key_and_not_null_binds_writes() {
 
 #[test]
 fn create_table_warns_about_what_does_not_fit_the_keys() {
-    let cluster = &Cluster::raised(1);
-    command(cluster, "hash set user/1 name Ann age 40.5");
+    let cluster = &Cluster::start(1);
+    cluster.kv("hash set user/1 name Ann age 40.5").succeeds();
     for (definition, warning) in [
         ("a (NAME TEXT) ON HASH PREFIX 'user/'", "column 'NAME' matches nothing"),
         (
@@ -172,13 +175,13 @@ fn create_table_warns_about_what_does_not_fit_the_keys() {
         ("e (name TEXT PRIMARY KEY) ON HASH PREFIX 'user/'", "'user/1' stores another value"),
         ("empty (name TEXT)", ""),
     ] {
-        let (_, printed) = kv(cluster, &[&format!("CREATE TABLE {definition}")], "", 0);
+        let printed = cluster.kv("sql").arg(format!("CREATE TABLE {definition}")).succeeds().stderr;
         assert!(
             printed.contains(warning) && printed.is_empty() == warning.is_empty(),
             "{definition}: {printed}"
         );
     }
-    command(cluster, "put USER/2 kept");
+    cluster.kv("put USER/2 kept").succeeds();
     assert_eq!(
         rows(cluster, "DELETE FROM keys WHERE key GLOB 'user/*' RETURNING key, type"),
         "user/1,hash"
@@ -187,12 +190,13 @@ fn create_table_warns_about_what_does_not_fit_the_keys() {
 
 #[test]
 fn null_tests_times_and_repeated_names_print_unambiguously() {
-    let cluster = &Cluster::raised(1);
+    let cluster = &Cluster::start(1);
     rows(cluster, &format!("{USERS}; INSERT INTO users VALUES ('user/1', 'NULL', 30)"));
     assert_eq!(rows(cluster, "SELECT age ISNULL, age NOTNULL FROM users"), "0,1");
-    assert!(kv(cluster, &["SELECT name, NULL AS n FROM users"], "", 0).0.contains("$'NULL'  NULL"));
+    cluster.kv("sql").arg("SELECT name, NULL AS n FROM users").succeeds().says("$'NULL'  NULL");
     assert_eq!(rows(cluster, "SELECT 1 glob, name GLOB 'N*' glob FROM users"), "1,1");
-    let repeated: String = kv(cluster, &["--format", "jsonl", "SELECT 1 a, 2 a, 3 a_2"], "", 0).0;
+    let repeated: String =
+        cluster.kv("sql --format jsonl").arg("SELECT 1 a, 2 a, 3 a_2").succeeds().stdout;
     assert_eq!(repeated.trim(), r#"{"a":1,"a_3":2,"a_2":3}"#);
     let times = "SELECT now() = CURRENT_DATE || ' ' || time('now'), CURRENT_TIMESTAMP > '2025', \
         datetime('now', (-unixepoch()) || ' seconds', '+789 days', '-1 minute')";
@@ -201,7 +205,7 @@ fn null_tests_times_and_repeated_names_print_unambiguously() {
 
 #[test]
 fn or_min_max_glob_and_primary_keys_examine_few_rows() {
-    let cluster = &Cluster::raised(1);
+    let cluster = &Cluster::start(1);
     let row = |id: u32| format!("({id}, iif({id} < 300, {id}, NULL), 'n{id}', {id} = 5)");
     let values: String = (0..600).map(row).collect::<Vec<String>>().join(",");
     rows(
@@ -224,9 +228,11 @@ fn or_min_max_glob_and_primary_keys_examine_few_rows() {
         ("id FROM t WHERE c", "5"),
     ] {
         assert_eq!(rows(cluster, &format!("SELECT {query}")), expected, "{query}");
-        let plan: String =
-            kv(cluster, &["--format", "jsonl", &format!("EXPLAIN ANALYZE SELECT {query}")], "", 0)
-                .0;
+        let plan: String = cluster
+            .kv("sql --format jsonl")
+            .arg(format!("EXPLAIN ANALYZE SELECT {query}"))
+            .succeeds()
+            .stdout;
         let read: serde_json::Value = serde_json::from_str(plan.lines().next().unwrap()).unwrap();
         assert!(read["examined"].as_u64().unwrap() < 100, "{query}: {plan}");
     }

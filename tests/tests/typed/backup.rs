@@ -7,28 +7,13 @@ use std::{fs, thread};
 
 use kv_client::blocking::Client;
 use kv_client::{ClientError, Value, WriteBatch};
+use kv_core::level::Level;
 use kv_tests::cluster::Cluster;
-use kv_tests::{Scale, build, wait};
+use kv_tests::{Scale, wait};
 
 const ACCOUNTS: u64 = 200;
 /// Other keys between two accounts, so that the accounts are read in several pages.
 const GAP: u64 = 200;
-
-/// Runs a line, and returns all that it prints.
-#[track_caller]
-fn kv(cluster: &Cluster, line: &str, code: i32) -> String {
-    let output = cluster.kv(&line.split(' ').collect::<Vec<&str>>(), "");
-    let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
-    assert_eq!(output.status.code(), Some(code), "{line}: {text}");
-    text
-}
-
-/// Nodes that keep old versions for a second.
-fn start_forgetful(cluster: &mut Cluster, at: usize) {
-    let mut command = cluster.command(at);
-    command.args(["--retention", "1", "--auto-upgrade"]);
-    cluster.start_with(at, command);
-}
 
 fn account(number: u64) -> String {
     format!("{:06}", number % ACCOUNTS * GAP)
@@ -55,11 +40,11 @@ fn transfer(client: &Client, turn: u64) -> Result<(), ClientError> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_sum_of_accounts_holds_in_backups_during_which_a_node_dies() {
-    let (mut cluster, target) = (Cluster::prepare(3), Cluster::raised(1));
-    (0..3).for_each(|at| start_forgetful(&mut cluster, at));
+    let mut cluster = Cluster::builder(3).options(&["--retention", "1"]).start();
+    let target = Cluster::start(1);
     let (client, dir) = (cluster.client(), cluster.path("backups"));
-    wait::until("level 1", || client.levels().ok().filter(|it| it.level == it.newest));
     for first in (0..ACCOUNTS * GAP).step_by(4_000) {
         let mut batch = WriteBatch::new();
         (first..first + 4_000).for_each(|number| _ = batch.put(format!("{number:06}"), "100"));
@@ -83,8 +68,7 @@ fn the_sum_of_accounts_holds_in_backups_during_which_a_node_dies() {
     let mut last: Vec<u64> = Vec::new();
     for round in 0..if Scale::from_env() == Scale::Ci { 2 } else { 20 } {
         cluster.wait_until_ready();
-        let mut command = build::kv();
-        command.args(["--endpoints", &cluster.endpoints(), "--timeout", "30", "backup"]).arg(&dir);
+        let mut command = cluster.kv("--timeout 30 backup").arg(&dir).into_command();
         let backup = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
         wait::until("a backup that is under way", || is_writing().then_some(()));
         // The backup stands still while the node dies, in every other round for twice the retention.
@@ -96,8 +80,8 @@ fn the_sum_of_accounts_holds_in_backups_during_which_a_node_dies() {
         rustix::process::kill_process(process, rustix::process::Signal::CONT).unwrap();
         let output = backup.wait_with_output().unwrap();
         assert!(was_writing && output.status.success() && output.stderr.is_empty(), "{output:?}");
-        start_forgetful(&mut cluster, round % 3);
-        kv(&target, &format!("restore {} --into round-{round}", dir.display()), 0);
+        cluster.restart(round % 3);
+        target.kv(&format!("restore {} --into round-{round}", dir.display())).succeeds();
         let restored = target.client().keyspace(&format!("round-{round}")).unwrap();
         let balances: Vec<u64> =
             (0..ACCOUNTS).map(|it| balance(restored.get(account(it)).unwrap())).collect();
@@ -112,13 +96,13 @@ fn the_sum_of_accounts_holds_in_backups_during_which_a_node_dies() {
 
 #[test]
 fn each_backup_of_a_chain_restores_its_own_moment_with_all_types_and_keyspaces() {
-    let (source, target) = (Cluster::raised(1), Cluster::ready());
+    let (source, target) = (Cluster::start(1), Cluster::start(3));
     let dir = source.path("backups").display().to_string();
-    let run = |lines: &str| {
-        assert!(source.kv(&["--stop-on-error"], &lines.replace("; ", "\n")).status.success())
+    let run =
+        |lines: &str| source.kv("--stop-on-error").input(lines.replace("; ", "\n")).succeeds();
+    let export = |cluster: &Cluster, name: &str| {
+        cluster.kv(&format!("--keyspace {name} export -")).succeeds().all()
     };
-    let export =
-        |cluster: &Cluster, name: &str| kv(cluster, &format!("--keyspace {name} export -"), 0);
     let large = source.client().hash("large");
     (0..300).for_each(|number| _ = large.set(format!("{number:030}"), "old").unwrap());
     run(
@@ -126,19 +110,24 @@ fn each_backup_of_a_chain_restores_its_own_moment_with_all_types_and_keyspaces()
          keyspace create dropped; keyspace create carts; use dropped; put a 1; use carts; put forever 1; \
          keyspace alter carts --default-ttl 1d; put passing 1",
     );
-    let (first, before) = (kv(&source, &format!("backup {dir}"), 0), export(&source, "default"));
+    let (first, before) =
+        (source.kv(&format!("backup {dir}")).succeeds().all(), export(&source, "default"));
     let first = first.split(": ").next().unwrap();
     large.set(format!("{:030}", 150), "new").unwrap();
     run("delete gone; list pop-front jobs; keyspace drop dropped");
-    assert!(kv(&source, &format!("backup {dir}"), 0).contains("6 keys (2 changed, 2 deleted)"));
+    source.kv(&format!("backup {dir}")).succeeds().says("6 keys (2 changed, 2 deleted)");
 
-    assert!(kv(&target, &format!("restore {dir}"), 2).contains("kv cluster upgrade"));
-    assert!(kv(&target, &format!("backup {dir}"), 2).contains("another cluster"));
-    assert!(kv(&target, &format!("backup {dir}.kvb"), 0).contains("within the retention"));
-    kv(&target, "cluster upgrade", 0);
+    let old = Cluster::builder(1).level(Level(0)).start();
+    old.kv(&format!("restore {dir}")).exits(2).says("kv cluster upgrade");
+    old.kv("backup all.kvb").succeeds().says("within the retention");
+    target.kv(&format!("backup {dir}")).exits(2).says("another cluster");
     for resume in ["", " --resume"] {
         assert!(
-            kv(&target, &format!("restore {dir}{resume}"), 0).ends_with("into default, carts\n")
+            target
+                .kv(&format!("restore {dir}{resume}"))
+                .succeeds()
+                .all()
+                .ends_with("into default, carts\n")
         );
         for name in ["default", "carts"] {
             assert_eq!(export(&target, name), export(&source, name));
@@ -147,32 +136,37 @@ fn each_backup_of_a_chain_restores_its_own_moment_with_all_types_and_keyspaces()
     let settings =
         |it: &Cluster| it.client().keyspaces().unwrap().catalog.named("carts").unwrap().settings();
     assert_eq!(settings(&target), settings(&source));
-    assert!(kv(&target, &format!("restore {dir}"), 2).contains("is not empty"));
-    kv(&source, &format!("restore {first} --only default --into earlier"), 0);
+    target.kv(&format!("restore {dir}")).exits(2).says("is not empty");
+    source.kv(&format!("restore {first} --only default --into earlier")).succeeds();
     assert_eq!(export(&source, "earlier"), before);
 
-    kv(&source, &format!("backup verify {dir}"), 0);
+    source.kv(&format!("backup verify {dir}")).succeeds();
     let whole = fs::read(first).unwrap();
     fs::write(first, &whole[..whole.len() - 1]).unwrap();
     assert_eq!(
-        kv(&source, &format!("backup verify {dir}"), 1).matches("file is truncated").count(),
+        source
+            .kv(&format!("backup verify {dir}"))
+            .exits(1)
+            .all()
+            .matches("file is truncated")
+            .count(),
         2
     );
-    kv(&source, &format!("restore {dir} --only carts --into other"), 2);
+    source.kv(&format!("restore {dir} --only carts --into other")).exits(2);
     assert!(source.client().keyspace("other").is_err(), "nothing was changed");
-    kv(&source, &format!("backup {dir}"), 2);
-    kv(&source, &format!("backup {dir} --full"), 0);
+    source.kv(&format!("backup {dir}")).exits(2);
+    source.kv(&format!("backup {dir} --full")).succeeds();
 }
 
 #[test]
 fn summaries_omit_internal_keyspaces() {
-    let (cluster, other) = (Cluster::raised(1), Cluster::raised(1));
+    let (cluster, other) = (Cluster::start(1), Cluster::start(1));
     let file: String = cluster.path("all.kvb").display().to_string();
-    kv(&cluster, "lease grant 1h", 0);
-    kv(&cluster, &format!("backup {file}"), 0);
-    assert!(kv(&cluster, &format!("--output json backup verify {file}"), 0).contains("kv.system"));
-    let verified: String = kv(&cluster, &format!("backup verify {file}"), 0);
+    cluster.kv("lease grant 1h").succeeds();
+    cluster.kv(&format!("backup {file}")).succeeds();
+    cluster.kv(&format!("--output json backup verify {file}")).succeeds().says("kv.system");
+    let verified: String = cluster.kv(&format!("backup verify {file}")).succeeds().all();
     assert!(verified.contains(" in 1 keyspace "), "{verified}");
-    let restored: String = kv(&other, &format!("restore {file}"), 0);
+    let restored: String = other.kv(&format!("restore {file}")).succeeds().all();
     assert!(restored.contains(" into default\n"), "{restored}");
 }

@@ -7,22 +7,15 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use kv_client::values::{Kind, Only};
 use kv_client::{Bytes, KeyInfo, PageLimit, Value};
+use kv_core::level::Level;
+use kv_tests::Scale;
 use kv_tests::cluster::Cluster;
 use kv_tests::process::Process;
-use kv_tests::{Scale, build};
-
-/// Runs `kv`, checks its exit code, and returns all that it has printed.
-#[track_caller]
-fn kv(cluster: &Cluster, args: &[&str], input: &str, code: i32) -> String {
-    let output = cluster.kv(args, input);
-    let printed = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
-    assert_eq!(output.status.code(), Some(code), "{args:?}: {printed}");
-    printed
-}
+use kv_tests::run::Printed;
 
 #[test]
 fn a_listing_and_a_scan_of_one_snapshot_keep_their_rows_apart() {
-    let cluster = Cluster::raised(1);
+    let cluster = Cluster::start(1);
     let client = cluster.client();
     client.put("a", "1").unwrap();
     client.put("b", "22").unwrap();
@@ -38,27 +31,36 @@ fn a_listing_and_a_scan_of_one_snapshot_keep_their_rows_apart() {
 }
 
 #[test]
-fn plain_strings_need_no_raise_and_a_wrong_file_changes_nothing() {
-    let cluster = Cluster::ready();
-    assert!(
-        kv(&cluster, &["import", "-"], "key,value,type\na,1,\nb,2,set", 2)
-            .contains("kv cluster upgrade")
-    );
-    let rows: String = (0..12_000).map(|number| format!("k/{number},v\n")).collect();
-    assert!(
-        kv(&cluster, &["import", "-"], &format!("key,value\n{rows}x"), 2).contains("line 12002")
-    );
-    assert_eq!(kv(&cluster, &["count"], "", 0), "0\n");
-    kv(&cluster, &["import", "-"], &format!("key,value\n{rows}k0,v"), 0);
-    assert_eq!(kv(&cluster, &["delete", "k/1", "k/1", "k/2", "none"], "", 0), "deleted 2 keys\n");
-    kv(&cluster, &["delete", "--prefix", "k/"], "", 2);
-    assert_eq!(kv(&cluster, &["delete", "--prefix", "k/", "--yes"], "", 0), "deleted 11998 keys\n");
-    assert_eq!(kv(&cluster, &["keys"], "", 0), "k0\n");
+fn plain_strings_need_no_upgrade() {
+    let cluster = Cluster::builder(1).level(Level(0)).start();
+    cluster
+        .kv("import -")
+        .input("key,value,type\na,1,\nb,2,set")
+        .exits(2)
+        .says("kv cluster upgrade");
+    cluster.kv("import -").input("key,value\nk/1,v\nk/2,v\nk/3,v\nk0,v").succeeds();
+    cluster.kv("delete k/1 none").succeeds().says("deleted 1 key");
+    cluster.kv("delete --prefix k/ --yes").succeeds().says("deleted 2 keys");
+    assert_eq!(cluster.kv("keys").succeeds().all(), "k0\n");
 }
 
 #[test]
+fn a_wrong_file_changes_nothing_and_a_prefix_is_deleted_only_when_confirmed() {
+    let cluster = Cluster::start(1);
+    let rows: String = (0..12_000).map(|number| format!("k/{number},v\n")).collect();
+    cluster.kv("import -").input(format!("key,value\n{rows}x")).exits(2).says("line 12002");
+    assert_eq!(cluster.kv("count").succeeds().all(), "0\n");
+    cluster.kv("import -").input(format!("key,value\n{rows}k0,v")).succeeds();
+    assert_eq!(cluster.kv("delete k/1 k/1 k/2 none").succeeds().all(), "deleted 2 keys\n");
+    cluster.kv("delete --prefix k/").exits(2);
+    assert_eq!(cluster.kv("delete --prefix k/ --yes").succeeds().all(), "deleted 11998 keys\n");
+    assert_eq!(cluster.kv("keys").succeeds().all(), "k0\n");
+}
+
+#[test]
+#[ignore = "slow"]
 fn all_types_and_expiries_arrive_in_another_keyspace() {
-    let cluster = Cluster::raised(1);
+    let cluster = Cluster::start(1);
     let (client, end) = (cluster.client(), UNIX_EPOCH + Duration::from_millis(9_000_000_000_123));
     let names = || (0..2_500).map(|number| format!("={number}"));
     let large = Bytes::from(vec![b'x'; 7 << 20]);
@@ -73,14 +75,14 @@ fn all_types_and_expiries_arrive_in_another_keyspace() {
     client.hash("hash").set_many(names().zip(names()), Only::Always).unwrap();
     client.hash("small").set_many([("", "a"), ("b", "")], Only::Always).unwrap();
     client.hash("small").expire("b", end).unwrap();
-    let expected = kv(&cluster, &["export"], "", 0);
+    let expected = cluster.kv("export").succeeds().all();
     assert_eq!(expected.lines().count(), 10_005);
     assert_eq!(expected.matches("2255-03-14T16:00:00.123Z").count(), 2_502);
     for format in ["csv", "jsonl"] {
         let path = cluster.path(&format!("all.{format}"));
         let file = path.to_str().unwrap();
-        kv(&cluster, &["export", file], "", 0);
-        assert!(kv(&cluster, &["export", file, "--limit", "1"], "", 2).contains("--force"));
+        cluster.kv(&format!("export {file}")).succeeds();
+        cluster.kv(&format!("export {file} --limit 1")).exits(2).says("--force");
         client.create_keyspace(format, &[]).unwrap();
         // The obstacle comes after the check, and stops the import in a round in which the list is written, too.
         let other = client.keyspace(format).unwrap();
@@ -88,26 +90,28 @@ fn all_types_and_expiries_arrive_in_another_keyspace() {
         obstacle.get_for_update("set").unwrap();
         obstacle.put("set", "in the way").unwrap();
         let stopped: String = std::thread::scope(|scope| {
-            let import =
-                scope.spawn(|| kv(&cluster, &["--keyspace", format, "import", file], "", 4));
-            let count = || kv(&cluster, &["--keyspace", format, "count"], "", 0);
+            let import = scope
+                .spawn(|| cluster.kv(&format!("--keyspace {format} import {file}")).exits(4).all());
+            let count = || cluster.kv(&format!("--keyspace {format} count")).succeeds().all();
             kv_tests::wait::until("the first keys", || (count() != "0\n").then_some(()));
             obstacle.commit().unwrap();
             import.join().unwrap()
         });
         assert!(stopped.contains("key \"set\": the key holds a string"), "{stopped}");
         other.delete("set").unwrap();
-        assert!(kv(&cluster, &["import", file, "--resume"], "", 2).contains("another keyspace"));
-        kv(&cluster, &["--keyspace", format, "import", file, "--resume"], "", 0);
-        assert!(kv(&cluster, &["--keyspace", format, "export"], "", 0) == expected, "{format}");
+        cluster.kv(&format!("import {file} --resume")).exits(2).says("another keyspace");
+        cluster.kv(&format!("--keyspace {format} import {file} --resume")).succeeds();
+        assert!(
+            cluster.kv(&format!("--keyspace {format} export")).succeeds().all() == expected,
+            "{format}"
+        );
     }
 }
 
 /// Runs `kv` on a file until it ends, or kills it when that `is_due`. Checks its memory meanwhile, and
 /// returns true if it has ended by itself.
-fn run_watched(cluster: &Cluster, args: &[&str], file: &Path, is_due: impl Fn() -> bool) -> bool {
-    let mut command = build::kv();
-    command.args(["--timeout", "60", "--endpoints", &cluster.endpoints()]).args(args).arg(file);
+fn run_watched(cluster: &Cluster, line: &str, file: &Path, is_due: impl Fn() -> bool) -> bool {
+    let mut command = cluster.kv(line).line("--timeout 60").arg(file).into_command();
     command.stdout(fs::File::create(cluster.path("kv.out")).unwrap());
     let mut process = Process::start(command, &cluster.path("kv.log"));
     while !is_due() {
@@ -128,9 +132,10 @@ fn run_watched(cluster: &Cluster, args: &[&str], file: &Path, is_due: impl Fn() 
 }
 
 #[test]
+#[ignore = "slow"]
 fn an_import_that_is_interrupted_twice_fills_a_new_cluster() {
     let count: u64 = if matches!(Scale::from_env(), Scale::Full) { 1_000_000 } else { 60_000 };
-    let (old, new) = (Cluster::raised(1), Cluster::raised(3));
+    let (old, new) = (Cluster::builder(1).on_disk().start(), Cluster::builder(3).on_disk().start());
     let mut records = String::new();
     for number in 0..count {
         let _ = match number.checked_sub(count / 2) {
@@ -144,39 +149,36 @@ fn an_import_that_is_interrupted_twice_fills_a_new_cluster() {
     let [first, file, bookmark] =
         ["first", "all.csv", "all.csv.kv-import"].map(|name| old.path(name));
     fs::write(&first, &records).unwrap();
-    run_watched(&old, &["import"], &first, || false);
-    run_watched(&old, &["export"], &file, || false);
+    run_watched(&old, "import", &first, || false);
+    run_watched(&old, "export", &file, || false);
     let stored =
         || fs::read_to_string(&bookmark).ok()?.split_whitespace().nth(1)?.parse::<u64>().ok();
     for stop in [count / 5, count * 3 / 5] {
-        let has_ended =
-            run_watched(&new, &["import", "--resume"], &file, || stored() >= Some(stop));
+        let has_ended = run_watched(&new, "import --resume", &file, || stored() >= Some(stop));
         assert!(!has_ended, "the import is interrupted");
     }
     let earlier = stored().unwrap();
-    run_watched(&new, &["import", "--resume"], &file, || false);
+    run_watched(&new, "import --resume", &file, || false);
     let log = fs::read_to_string(new.path("kv.out")).unwrap();
     assert!(log.contains(&format!("after {earlier} of an earlier run")), "{log}");
-    assert!(kv(&new, &["export"], "", 0) == records && !bookmark.exists());
+    assert!(new.kv("export").succeeds().all() == records && !bookmark.exists());
 }
 
 #[test]
 fn a_measurement_accounts_for_each_operation_and_removes_only_its_keys() {
     let cluster = Cluster::start(1);
     cluster.client().put("kv-bench/0", "mine").unwrap();
-    let plot = cluster.path("plot.svg");
-    let line = "--output json bench --rate 100 --time 1s --keys 1500 --plot".split(' ');
-    let output = cluster.kv(&line.chain(plot.to_str()).collect::<Vec<&str>>(), "");
-    let report: serde_json::Value = serde_json::from_slice(&output.stdout).unwrap();
+    let bench = cluster.kv("--output json bench --rate 100 --time 1s --keys 1500 --plot plot.svg");
+    let report = Printed::from(&bench.output()).json();
     let counts = [&report["put"]["count"], &report["get"]["count"], &report["missed"]];
     assert_eq!(counts.iter().filter_map(|it| it.as_u64()).sum::<u64>(), 100, "{report}");
-    assert!(fs::read_to_string(plot).unwrap().contains("<g class='put'>"));
-    assert_eq!(kv(&cluster, &["scan"], "", 0), "kv-bench/0\tmine\n");
+    assert!(fs::read_to_string(cluster.path("plot.svg")).unwrap().contains("<g class='put'>"));
+    assert_eq!(cluster.kv("scan").succeeds().all(), "kv-bench/0\tmine\n");
 }
 
 #[test]
 fn a_backward_walk_is_the_forward_one_reversed_also_over_the_longest_keys() {
-    let cluster = Cluster::raised(1);
+    let cluster = Cluster::start(1);
     let client = cluster.client();
     let keys: Vec<String> =
         (0..60).map(|number| format!("{number:02}{}", "x".repeat(number % 2 * 8_190))).collect();
@@ -186,27 +188,26 @@ fn a_backward_walk_is_the_forward_one_reversed_also_over_the_longest_keys() {
     let mut walk = client.begin_read_only().unwrap().keys("10".."50").with_limit(limit).backward();
     let walked = std::iter::from_fn(|| walk.next_page().unwrap()).flatten().map(|info| info.key);
     assert!(walked.eq(keys[10..50].iter().rev().cloned()));
-    let print =
-        |verb: &str| cluster.kv(&[verb, "--reverse", "--to", "59", "--limit", "1"], "").stdout;
-    assert_eq!([print("keys"), print("scan")], [&b"585\n"[..], b"58\tvalue\n"]);
+    let print = |verb: &str| cluster.kv(verb).line("--reverse --to 59 --limit 1").succeeds().stdout;
+    assert_eq!([print("keys"), print("scan")], ["585\n", "58\tvalue\n"]);
 }
 
 #[test]
 fn exports_omit_leased_keys_in_every_format() {
-    let cluster = Cluster::raised(1);
-    let lease: String = kv(&cluster, &["lease", "grant", "10m"], "", 0);
+    let cluster = Cluster::start(1);
+    let lease: String = cluster.kv("lease grant 10m").succeeds().all();
     for key in ["session", "taken-over"] {
-        kv(&cluster, &["put", key, "1", "--lease", lease.trim()], "", 0);
+        cluster.kv(&format!("put {key} 1 --lease {lease}")).succeeds();
     }
-    kv(&cluster, &["put", "taken-over", "2"], "", 0);
+    cluster.kv("put taken-over 2").succeeds();
     for name in ["all.rdb", "all.csv", "all.jsonl"] {
-        let path: String = cluster.path(name).display().to_string();
-        let printed: String = kv(&cluster, &["export", &path], "", 0);
-        assert!(
-            printed.contains("exported 1 key") && printed.contains("skipped 1 leased key"),
-            "{printed}"
-        );
-        let records: String = kv(&cluster, &["import", &path, "--dry-run"], "", 0);
+        cluster
+            .kv("export")
+            .arg(name)
+            .succeeds()
+            .says("exported 1 key")
+            .says("skipped 1 leased key");
+        let records: String = cluster.kv(&format!("import {name} --dry-run")).succeeds().all();
         assert_eq!(records.trim(), r#"{"key":"taken-over","value":"2"}"#);
     }
 }

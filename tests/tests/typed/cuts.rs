@@ -5,79 +5,47 @@ use std::{fs, thread};
 
 use kv_client::blocking::Client;
 use kv_client::{Setting, WriteBatch};
-use kv_tests::hosts::Hosts;
-use kv_tests::process::Process;
-use kv_tests::{Scale, build, wait};
-use tempfile::TempDir;
+use kv_tests::cluster::Cluster;
+use kv_tests::{Scale, wait};
 
 /// The host of the clients; the nodes have those before.
 const OUTSIDE: usize = 3;
 const KEY_BYTES: usize = 16;
 const VALUE_BYTES: usize = 256;
 
-struct Rig {
-    nodes: Vec<Process>,
-    hosts: Hosts,
-    dir: TempDir,
+/// A client that knows only of the first node.
+fn client_of_first(cluster: &Cluster) -> Client {
+    cluster.hosts().on(OUTSIDE, || Client::connect(vec![cluster.address(0)]).unwrap())
 }
 
-impl Rig {
-    fn start() -> Option<Self> {
-        let mut rig =
-            Self { nodes: Vec::new(), hosts: Hosts::start(4)?, dir: tempfile::tempdir().unwrap() };
-        rig.restart();
-        let client = rig.client();
-        wait::until("the keyspace", || {
-            let _ = client.create_keyspace("carts", &[Setting::Replicas(Some(3))]);
-            client.keyspace_status("carts").ok().filter(|status| status.is_converged())
-        });
-        Some(rig)
-    }
+fn create_carts(cluster: &Cluster) -> Client {
+    let client = client_of_first(cluster).with_deadline(Duration::from_secs(30));
+    client.create_keyspace("carts", &[Setting::Replicas(Some(3))]).unwrap();
+    let carts = client.keyspace("carts").unwrap();
+    converge(&carts);
+    carts
+}
 
-    fn address(&self, node: usize) -> String {
-        format!("{}:7101", self.hosts.address(node))
-    }
+fn converge(carts: &Client) {
+    wait::until("equal replicas", || {
+        carts.keyspace_status("carts").ok().filter(|it| it.is_converged())
+    });
+}
 
-    fn client(&self) -> Client {
-        self.hosts.on(OUTSIDE, || Client::connect(vec![self.address(0)]).unwrap())
-    }
+fn restart_all(cluster: &mut Cluster) {
+    (0..3).for_each(|at| cluster.kill(at));
+    (0..3).for_each(|at| cluster.restart(at));
+}
 
-    fn restart(&mut self) {
-        self.nodes.clear();
-        let peers = [0, 1, 2].map(|node| format!("{}={}", node + 1, self.address(node))).join(",");
-        for node in 0..3 {
-            let (mut command, path) = (build::kv_node(), self.dir.path().join(node.to_string()));
-            command.args([
-                "start",
-                "--id",
-                &(node + 1).to_string(),
-                "--peers",
-                &peers,
-                "--insecure",
-            ]);
-            command
-                .args(["--listen", &self.address(node), "--auto-upgrade", "--data-dir"])
-                .arg(path.with_extension("data"));
-            self.nodes.push(Process::start(self.hosts.command(node, &command), &path));
-        }
-    }
-
-    /// The bytes that the nodes have sent to each other, with all headers.
-    fn sent_bytes(&self) -> u64 {
-        let counter = |host: usize, column: usize| -> u64 {
-            let text =
-                self.hosts.on(host, || fs::read_to_string("/proc/thread-self/net/dev").unwrap());
-            text.split_once("eth0:")
-                .unwrap()
-                .1
-                .split_whitespace()
-                .nth(column)
-                .unwrap()
-                .parse()
-                .unwrap()
-        };
-        (0..3).map(|node| counter(node, 8)).sum::<u64>() - counter(OUTSIDE, 0)
-    }
+/// The bytes that the nodes have sent to each other, with all headers.
+fn sent_bytes(cluster: &Cluster) -> u64 {
+    let counter = |host: usize, column: usize| -> u64 {
+        let text =
+            cluster.hosts().on(host, || fs::read_to_string("/proc/thread-self/net/dev").unwrap());
+        let (_, counters) = text.split_once("eth0:").unwrap();
+        counters.split_whitespace().nth(column).unwrap().parse().unwrap()
+    };
+    (0..3).map(|node| counter(node, 8)).sum::<u64>() - counter(OUTSIDE, 0)
 }
 
 fn key(number: usize) -> String {
@@ -91,11 +59,12 @@ fn fill(client: &Client, count: usize, byte: u8) {
 }
 
 #[test]
+#[ignore = "needs root, ip and nft"]
 fn one_node_of_three_goes_on_alone_even_after_a_restart() {
-    let Some(mut rig) = Rig::start() else { return };
-    let carts = rig.client().keyspace("carts").unwrap();
+    let mut cluster = Cluster::builder(3).namespaces().start();
+    let carts = create_carts(&cluster);
     fill(&carts, 100, 0);
-    rig.hosts.cut(&[0, OUTSIDE], &[1, 2]);
+    cluster.hosts().cut(&[0, OUTSIDE], &[1, 2]);
     let (mut puts, mut gets): (Vec<Duration>, Vec<Duration>) = Default::default();
     for number in 0..if Scale::from_env() == Scale::Full { 20_000 } else { 500 } {
         let begun = Instant::now();
@@ -115,44 +84,42 @@ fn one_node_of_three_goes_on_alone_even_after_a_restart() {
     let status = carts.keyspace_status("carts").unwrap();
     assert!(status.nodes.values().skip(1).all(|it| !it.answers && it.hints >= 500), "{status:?}");
 
-    rig.restart();
-    let carts = wait::until("the catalog of the node", || rig.client().keyspace("carts").ok());
+    restart_all(&mut cluster);
+    let carts =
+        wait::until("the catalog of the node", || client_of_first(&cluster).keyspace("carts").ok());
     assert_eq!(carts.string(key(7)).get().unwrap().unwrap(), vec![1; VALUE_BYTES]);
     assert_eq!(carts.counter("visits").add(1).unwrap(), 1);
 }
 
 #[test]
+#[ignore = "needs root, ip and nft"]
 fn replicas_converge_for_at_most_three_times_the_changed_bytes() {
-    let Some(mut rig) = Rig::start() else { return };
+    let mut cluster = Cluster::builder(3).namespaces().start();
     let (count, seconds, cases) =
         if Scale::from_env() == Scale::Full { (100_000, 60, 4) } else { (20_000, 3, 2) };
-    let carts = rig.client().with_deadline(Duration::from_secs(30)).keyspace("carts").unwrap();
-    let converge = || {
-        wait::until("equal replicas", || {
-            carts.keyspace_status("carts").ok().filter(|it| it.is_converged())
-        })
-    };
+    let carts = create_carts(&cluster);
     fill(&carts, 2 * count, 0);
     // The writes of the lone node must reach two others. A restart takes the hints, and leaves the trees.
     for (byte, (writer, restarts)) in
         (1..=cases).zip([(1, false), (0, false), (1, true), (0, true)])
     {
-        converge();
-        rig.hosts.cut(&[0], &[1, 2]);
+        converge(&carts);
+        cluster.hosts().cut(&[0], &[1, 2]);
         let ends = Instant::now() + Duration::from_secs(seconds);
-        fill(&carts.through(&rig.address(writer)), count, byte);
+        fill(&carts.through(&cluster.address(writer)), count, byte);
         if restarts {
-            rig.restart();
+            restart_all(&mut cluster);
         }
         thread::sleep(ends.saturating_duration_since(Instant::now()));
         let apart = wait::until("all nodes", || {
             carts.keyspace_status("carts").ok().filter(|it| it.nodes.values().all(|it| it.answers))
         });
         assert!(apart.differing_ranges > 1_000, "{apart:?}");
-        let (before, begun) = (rig.sent_bytes(), Instant::now());
-        rig.hosts.heal();
-        converge();
-        let ratio = (rig.sent_bytes() - before) as f64 / (count * (KEY_BYTES + VALUE_BYTES)) as f64;
+        let (before, begun) = (sent_bytes(&cluster), Instant::now());
+        cluster.hosts().heal();
+        converge(&carts);
+        let ratio =
+            (sent_bytes(&cluster) - before) as f64 / (count * (KEY_BYTES + VALUE_BYTES)) as f64;
         eprintln!(
             "written at n{}, restart {restarts}: {:.1?}, {ratio:.2} times the data",
             writer + 1,
@@ -160,7 +127,7 @@ fn replicas_converge_for_at_most_three_times_the_changed_bytes() {
         );
         assert!(ratio <= 3.0, "{ratio}");
         assert_eq!(
-            carts.through(&rig.address(1 - writer)).string(key(7)).get().unwrap().unwrap()[0],
+            carts.through(&cluster.address(1 - writer)).string(key(7)).get().unwrap().unwrap()[0],
             byte
         );
     }

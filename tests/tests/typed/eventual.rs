@@ -4,26 +4,19 @@ use kv_client::blocking::Client;
 use kv_client::values::ErrorKind;
 use kv_client::{Expect, Setting, WriteBatch};
 use kv_tests::cluster::Cluster;
+use kv_tests::run::Printed;
 use kv_tests::wait;
 
 use super::fails;
 
-/// Runs a command that ends with this code, and returns all that it prints.
-#[track_caller]
-fn kv(cluster: &Cluster, line: &str, code: i32) -> String {
-    let output = cluster.kv(&line.split(' ').collect::<Vec<&str>>(), "");
-    assert_eq!(output.status.code(), Some(code), "{line}: {output:?}");
-    String::from_utf8([output.stdout, output.stderr].concat()).unwrap()
-}
-
 fn create(cluster: &Cluster, name: &str, options: &str) -> Client {
-    kv(cluster, &format!("keyspace create {name} --eventual {options}"), 0);
+    cluster.kv(&format!("keyspace create {name} --eventual {options}")).succeeds();
     cluster.client().keyspace(name).unwrap()
 }
 
 #[test]
 fn what_cannot_merge_is_refused_and_changes_nothing() {
-    let cluster = Cluster::raised(1);
+    let cluster = Cluster::start(1);
     let (strict, plain, carts) = (
         cluster.client(),
         create(&cluster, "plain", "--write 1"),
@@ -46,15 +39,12 @@ fn what_cannot_merge_is_refused_and_changes_nothing() {
     fails(strict.alter_keyspace("plain", &[Setting::Replicas(None)]), ErrorKind::Invalid);
     fails(strict.alter_keyspace("plain", &[Setting::Siblings]), ErrorKind::Invalid);
     // The outcome is unknown if the deadline falls between an attempt and its refusal.
-    let line: Vec<&str> = "--keyspace plain --quorum 2 --timeout 2 put k v".split(' ').collect();
+    let line = "--keyspace plain --quorum 2 --timeout 2 put k v";
     let output = wait::until("a refusal", || {
-        Some(cluster.kv(&line, "")).filter(|it| it.status.code() != Some(4))
+        Some(cluster.kv(line).output()).filter(|it| it.status.code() != Some(4))
     });
     assert_eq!(output.status.code(), Some(3), "{output:?}");
-    assert!(
-        String::from_utf8_lossy(&output.stderr).contains("the quorum is 2 nodes"),
-        "{output:?}"
-    );
+    Printed::from(&output).says("the quorum is 2 nodes");
     for options in [
         "--replicas 3",
         "--write 1",
@@ -62,13 +52,10 @@ fn what_cannot_merge_is_refused_and_changes_nothing() {
         "--eventual --replicas 0",
         "--eventual --retention 1h",
     ] {
-        kv(&cluster, &format!("keyspace create wrong {options}"), 2);
+        cluster.kv(&format!("keyspace create wrong {options}")).exits(2);
     }
-    let mixed = cluster.kv(&[], "begin\nput k 1\nuse plain\nput k 2\ncommit\n");
-    assert!(
-        String::from_utf8_lossy(&mixed.stderr).contains("do not support transactions"),
-        "{mixed:?}"
-    );
+    let mixed = cluster.kv("").input("begin\nput k 1\nuse plain\nput k 2\ncommit\n").output();
+    Printed::from(&mixed).says("do not support transactions");
     assert_eq!([&strict, &plain, &carts].map(|it| it.get("k").unwrap()), [None, None, None]);
 
     plain.put("k", "v").unwrap();
@@ -82,7 +69,7 @@ fn what_cannot_merge_is_refused_and_changes_nothing() {
 
 #[test]
 fn a_backup_has_all_types_and_all_siblings() {
-    let (cluster, copy) = (Cluster::raised(1), Cluster::raised(1));
+    let (cluster, copy) = (Cluster::start(1), Cluster::start(1));
     let (plain, carts) =
         (create(&cluster, "plain", "--replicas 2"), create(&cluster, "carts", "--siblings"));
     let dir = cluster.path("backups").display().to_string();
@@ -92,23 +79,23 @@ fn a_backup_has_all_types_and_all_siblings() {
         plain.hash("hash").set(value, "1").unwrap();
         plain.sorted_set("board").add([(value, 1.5)]).unwrap();
         plain.counter("count").add(2).unwrap();
-        kv(&cluster, "--keyspace plain expire set 2130-01-31T12:00:00Z", 0);
-        kv(&cluster, &format!("backup {dir}"), 0);
+        cluster.kv("--keyspace plain expire set 2130-01-31T12:00:00Z").succeeds();
+        cluster.kv(&format!("backup {dir}")).succeeds();
     }
-    kv(&copy, &format!("restore {dir}"), 0);
+    copy.kv(&format!("restore {dir}")).succeeds();
     for (line, count) in
         [("keyspace list", 4), ("--keyspace carts export", 2), ("--keyspace plain export", 7)]
     {
-        let text = kv(&copy, line, 0);
-        assert_eq!((text.lines().count(), &text), (count, &kv(&cluster, line, 0)));
+        let text = copy.kv(line).succeeds().all();
+        assert_eq!((text.lines().count(), &text), (count, &cluster.kv(line).succeeds().all()));
     }
-    kv(&copy, "--keyspace plain delete --prefix h --yes", 0);
-    assert_eq!(kv(&copy, "--keyspace plain keys --reverse", 0), "set\ncount\nboard\n");
+    copy.kv("--keyspace plain delete --prefix h --yes").succeeds();
+    assert_eq!(copy.kv("--keyspace plain keys --reverse").succeeds().all(), "set\ncount\nboard\n");
 }
 
 #[test]
 fn a_leaving_node_hands_its_keys_over_and_a_dead_one_needs_force() {
-    let mut cluster = Cluster::raised(3);
+    let mut cluster = Cluster::start(3);
     let (carts, mut batch) = (create(&cluster, "carts", "--replicas 1"), WriteBatch::new());
     (0..2_000).for_each(|number| _ = batch.put(format!("k{number}"), "v"));
     carts.write_each(batch).unwrap();
@@ -122,13 +109,13 @@ fn a_leaving_node_hands_its_keys_over_and_a_dead_one_needs_force() {
     };
     (0..2).for_each(|_| _ = cluster.start_another(true));
     settle(5);
-    kv(&cluster, "cluster remove-node 2", 0);
-    assert_eq!(kv(&cluster, "--keyspace carts count", 0), "2000\n");
-    kv(&cluster, "keyspace alter carts --replicas 2", 0);
+    cluster.kv("cluster remove-node 2").succeeds();
+    assert_eq!(cluster.kv("--keyspace carts count").succeeds().all(), "2000\n");
+    cluster.kv("keyspace alter carts --replicas 2").succeeds();
     assert_eq!(settle(4).nodes.values().map(|it| it.keys).sum::<u64>(), 4_000);
 
     cluster.kill(2);
-    assert!(kv(&cluster, "cluster remove-node 3", 2).contains("its last writes to carts"));
-    assert!(kv(&cluster, "cluster remove-node 3 --force", 0).contains("its last writes to carts"));
+    cluster.kv("cluster remove-node 3").exits(2).says("its last writes to carts");
+    cluster.kv("cluster remove-node 3 --force").succeeds().says("its last writes to carts");
     assert_eq!(settle(3).nodes.values().map(|it| it.keys).sum::<u64>(), 4_000);
 }

@@ -27,7 +27,7 @@ fn this_file_contains_every_rust_example() {
 
 #[tokio::test]
 async fn the_programs_of_the_page_run() -> Result<(), ClientError> {
-    let cluster = std::thread::spawn(|| Cluster::raised(1)).join().unwrap();
+    let cluster = std::thread::spawn(|| Cluster::start(1)).join().unwrap();
     let client = Client::connect(vec![cluster.endpoints()]).unwrap();
 
     let jobs = client.list("jobs");
@@ -101,7 +101,7 @@ mod indexes {
 
     #[tokio::test]
     async fn the_program_of_the_page_runs() {
-        let cluster = std::thread::spawn(|| super::Cluster::raised(1)).join().unwrap();
+        let cluster = std::thread::spawn(|| super::Cluster::start(1)).join().unwrap();
         orders(&super::Client::connect(vec![cluster.endpoints()]).unwrap()).await.unwrap();
     }
 }
@@ -131,7 +131,7 @@ mod sql {
 
     #[tokio::test]
     async fn the_program_of_the_page_runs() {
-        let cluster = std::thread::spawn(|| super::Cluster::raised(1)).join().unwrap();
+        let cluster = std::thread::spawn(|| super::Cluster::start(1)).join().unwrap();
         transfer(&super::Client::connect(vec![cluster.endpoints()]).unwrap()).await.unwrap();
     }
 }
@@ -171,7 +171,7 @@ mod feeds {
 
     #[tokio::test]
     async fn the_programs_of_the_pages_run() {
-        let cluster = std::thread::spawn(|| super::Cluster::raised(1)).join().unwrap();
+        let cluster = std::thread::spawn(|| super::Cluster::start(1)).join().unwrap();
         let client = super::Client::connect(vec![cluster.endpoints()]).unwrap();
         follow(&client).await.unwrap().parse::<kv_client::feeds::Cursor>().unwrap();
         bill(&client).await.unwrap();
@@ -195,7 +195,7 @@ mod basics {
 
     #[tokio::test]
     async fn the_example_runs() {
-        let cluster = std::thread::spawn(|| super::Cluster::raised(1)).join().unwrap();
+        let cluster = std::thread::spawn(|| super::Cluster::start(1)).join().unwrap();
         greet(cluster.endpoints()).await.unwrap();
     }
 }
@@ -222,7 +222,7 @@ mod transactions {
 
     #[tokio::test]
     async fn the_example_runs() {
-        let cluster = std::thread::spawn(|| super::Cluster::raised(1)).join().unwrap();
+        let cluster = std::thread::spawn(|| super::Cluster::start(1)).join().unwrap();
         let client = Client::connect(vec![cluster.endpoints()]).unwrap();
         client.put("left", "1").await.unwrap();
         client.put("right", "2").await.unwrap();
@@ -249,7 +249,7 @@ mod conditions {
 
     #[test]
     fn the_example_runs() {
-        let cluster = super::Cluster::raised(1);
+        let cluster = super::Cluster::start(1);
         cluster.client().put("state", "idle").unwrap();
         assert!(take(&cluster.client(), "ann").unwrap());
         assert!(!take(&cluster.client(), "bob").unwrap());
@@ -273,7 +273,7 @@ mod snapshots {
 
     #[test]
     fn the_example_runs() {
-        let cluster = super::Cluster::raised(1);
+        let cluster = super::Cluster::start(1);
         cluster.client().put("order/1", "tea").unwrap();
         report(&cluster.client()).unwrap();
     }
@@ -299,7 +299,7 @@ mod sessions {
 
     #[tokio::test]
     async fn the_example_runs() {
-        let cluster = std::thread::spawn(|| super::Cluster::raised(1)).join().unwrap();
+        let cluster = std::thread::spawn(|| super::Cluster::start(1)).join().unwrap();
         let client = Client::connect(vec![cluster.endpoints()]).unwrap();
         let other = Client::connect(vec![cluster.endpoints()]).unwrap();
         read(&other, write(&client).await.unwrap()).await.unwrap();

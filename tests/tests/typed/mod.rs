@@ -13,7 +13,9 @@ use kv_client::values::{Algebra, End, ErrorKind, Kind, Plan, Ttl};
 use kv_client::{
     Bytes, ClientError, Consistency, Expect, KeyRange, PageLimit, Setting, WriteBatch,
 };
+use kv_core::level::Level;
 use kv_tests::cluster::Cluster;
+use kv_tests::process::Process;
 use kv_tests::wait;
 
 #[track_caller]
@@ -23,7 +25,7 @@ fn fails(result: Result<impl Debug, ClientError>, kind: ErrorKind) {
 
 #[test]
 fn each_mistake_has_its_error_and_changes_nothing() {
-    let cluster = Cluster::raised(1);
+    let cluster = Cluster::start(1);
     let client = cluster.client();
     let (list, large) = (client.list("list"), Bytes::from(vec![7; 8 << 20]));
     list.push_back(["a"]).unwrap();
@@ -63,37 +65,31 @@ fn each_mistake_has_its_error_and_changes_nothing() {
 
 #[test]
 fn a_cluster_of_the_first_level_says_how_to_raise_it() {
-    let cluster = Cluster::start(1);
-    cluster.wait_until_ready();
+    let cluster = Cluster::builder(1).level(Level(0)).start();
     for line in ["counter add k", "keyspace create a", "put k v --ttl 1s", "list move-to a b"] {
-        let output = cluster.kv(&line.split(' ').collect::<Vec<&str>>(), "");
-        assert_eq!(output.status.code(), Some(2), "{output:?}");
-        assert!(
-            String::from_utf8_lossy(&output.stderr).contains("'kv cluster upgrade'"),
-            "{output:?}"
-        );
+        cluster.kv(line).exits(2).says("'kv cluster upgrade'");
     }
 }
 
 #[test]
 fn an_import_waits_for_the_level_of_a_new_cluster() {
-    let cluster = Cluster::start(1);
-    cluster.wait_until_ready();
+    let cluster = Cluster::builder(1).level(Level(0)).start();
     let record: &str = r#"{"key":"k","value":"v","expires":"2999-01-01T00:00:00Z"}"#;
-    std::thread::scope(|scope| {
-        let import = scope.spawn(|| cluster.kv(&["import", "-"], record));
-        // Lets the import see the old level first. If it starts later, it passes too.
-        std::thread::sleep(Duration::from_millis(500));
-        assert!(cluster.kv(&["cluster", "upgrade"], "").status.success());
-        let output = import.join().unwrap();
-        assert!(output.status.success(), "{output:?}");
-    });
+    std::fs::write(cluster.path("all.jsonl"), record).unwrap();
+    let command = cluster.kv("--timeout 60 import all.jsonl").into_command();
+    let mut import = Process::start_with_output(command, &cluster.path("import.log"));
+    // Lets the import see the old level first. If it starts later, it passes too.
+    std::thread::sleep(Duration::from_millis(500));
+    // It waits for only a few seconds, which a slow upgrade must not use up.
+    import.send_signal("STOP");
+    cluster.kv("cluster upgrade").succeeds();
+    assert!(import.signal("CONT").success());
     cluster.check_values(&[("k", Some("v"))]);
 }
 
 #[test]
 fn a_key_goes_for_all_readers_and_aborts_the_transaction_that_saw_it() {
-    let cluster = Cluster::raised(1);
+    let cluster = Cluster::start(1);
     let client = cluster.client();
     // A slow machine may miss the short life of the key.
     let (mut txn, before) = wait::until("a transaction sees the key", || {
@@ -111,21 +107,27 @@ fn a_key_goes_for_all_readers_and_aborts_the_transaction_that_saw_it() {
 
 #[test]
 fn keyspaces_keep_apart_and_follow_their_settings_over_restarts() {
-    let mut cluster = Cluster::raised(3);
+    let mut cluster = Cluster::start(3);
     let client = cluster.client();
     let settings = [Setting::BytesMax(Some(10_000)), Setting::DefaultTtlMs(Some(3_600_000))];
     assert!(client.create_keyspace("a", &settings).unwrap());
-    client.create_keyspace("b", &[Setting::RetentionMs(Some(1_000))]).unwrap();
+    client.create_keyspace("b", &[]).unwrap();
     fails(client.create_keyspace("a", &[]), ErrorKind::KeyspaceExists);
     fails(client.drop_keyspace("default"), ErrorKind::Invalid);
     fails(client.keyspace("c"), ErrorKind::NoKeyspace);
     let script = "begin\nput k 0\nuse a\ncounter add k\nuse b\nput k 2\ncommit\nuse c\nput k 3\n";
-    assert_eq!(cluster.kv(&[], script).status.code(), Some(2));
+    cluster.kv("").input(script).exits(2);
+    client.alter_keyspace("b", &[Setting::RetentionMs(Some(1_000))]).unwrap();
     (0..3).for_each(|at| cluster.kill(at));
     (0..3).for_each(|at| cluster.restart(at));
     cluster.wait_until_ready();
     for (name, rows) in [("default", "k\t0\n"), ("a", "k\t1\n"), ("b", "k\t2\n")] {
-        assert_eq!(cluster.kv(&["--keyspace", name, "scan"], "").stdout, rows.as_bytes());
+        // On a stalled machine, a scan can outlast the short retention.
+        let scan = || {
+            Some(cluster.kv(&format!("--keyspace {name} scan")).output())
+                .filter(|it| it.status.success())
+        };
+        assert_eq!(wait::until("a scan", scan).stdout, rows.as_bytes());
     }
 
     let [a, b] = ["a", "b"].map(|name| client.keyspace(name).unwrap());
@@ -163,7 +165,7 @@ fn keyspaces_keep_apart_and_follow_their_settings_over_restarts() {
 
 #[test]
 fn the_disk_gives_a_removed_collection_back_without_further_writes() {
-    let cluster = Cluster::raised(1);
+    let cluster = Cluster::builder(1).on_disk().start();
     cluster.client().create_keyspace("a", &[Setting::RetentionMs(Some(1_000))]).unwrap();
     let client = cluster.client().keyspace("a").unwrap();
     let table_bytes = || -> u64 {
@@ -182,7 +184,7 @@ fn the_disk_gives_a_removed_collection_back_without_further_writes() {
 
 #[test]
 fn many_large_pops_at_once_each_get_an_element_of_their_own() {
-    let cluster = Cluster::raised(1);
+    let cluster = Cluster::builder(1).on_disk().start();
     let list = cluster.client().with_deadline(Duration::from_secs(120)).list("k");
     (0..24).for_each(|byte: u8| _ = list.push_back([vec![byte; 4 << 20]]).unwrap());
     let mut popped: [u8; 24] = std::thread::scope(|scope| {
@@ -196,7 +198,7 @@ fn many_large_pops_at_once_each_get_an_element_of_their_own() {
 
 #[test]
 fn lifetimes_in_a_transaction_do_not_begin_with_its_first_step() {
-    let (cluster, hour) = (Cluster::raised(1), Duration::from_secs(3_600));
+    let (cluster, hour) = (Cluster::start(1), Duration::from_secs(3_600));
     cluster.client().create_keyspace("a", &[Setting::DefaultTtlMs(Some(3_600_000))]).unwrap();
     let client = cluster.client().keyspace("a").unwrap();
     let mut txn = client.begin().unwrap();
