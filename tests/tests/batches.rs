@@ -40,7 +40,8 @@ fn a_batch_takes_effect_on_all_shards_at_one_version() {
 
 #[test]
 fn batches_in_any_order_of_keys_all_end_and_none_is_torn() {
-    const ROUNDS: u32 = 5;
+    // Most of these batches deadlock once, which takes half a second to resolve.
+    const ROUNDS: u32 = 2;
     let cluster = Cluster::start(3);
     let client = cluster.client().with_deadline(Duration::from_secs(120));
     thread::scope(|scope| {

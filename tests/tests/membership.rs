@@ -320,12 +320,12 @@ fn a_node_with_a_wiped_disk_returns_as_a_new_member() {
 /// One node forms a cluster, another one joins and dies: half of everything is on its disk alone.
 #[test]
 fn single_copies_are_told_and_not_given_up() {
-    let mut cluster = Cluster::builder(1).prepare();
-    let mut command = cluster.command(0);
-    command.args(["--replicas", "1"]);
-    cluster.start_with(0, command);
-    cluster.wait_until_ready();
+    let mut cluster = Cluster::start(1);
     let joined = cluster.start_another(true);
+    cluster.wait_until_settled(2);
+    // A cluster of one node raises its replication factor when it grows.
+    cluster.kv("cluster set-replicas 1").succeeds();
+    wait_for_status(&cluster, &[0], "1 instead of 3");
     cluster.wait_until_settled(2);
     let rest = &[0];
     let few = &[

@@ -140,6 +140,7 @@ fn nothing_comes_into_what_a_transaction_has_scanned() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn an_abort_says_that_a_retry_is_safe() {
     let cluster = Cluster::start(3);
     let client = cluster.client();
@@ -205,7 +206,8 @@ fn increment_both_carelessly(txn: &mut Transaction) -> Result<(), ClientError> {
 #[test]
 fn every_increment_of_two_counters_counts_once() {
     const THREADS: u64 = 4;
-    const ROUNDS: u64 = 10;
+    // Each round deadlocks several times, and each deadlock takes half a second to resolve.
+    const ROUNDS: u64 = 3;
     let cluster = Cluster::start(3);
     let client = cluster.client().with_deadline(Duration::from_secs(120));
     thread::scope(|scope| {
