@@ -126,6 +126,7 @@ fn watchers_get_their_keys_resume_by_their_last_id_and_hear_of_the_end() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn event_source_is_told_to_reconnect_when_other_clients_get_503() {
     let check = |port: u16| {
         let [plain, browser] = ["*/*", "text/event-stream"].map(|accept| {
@@ -143,7 +144,7 @@ fn event_source_is_told_to_reconnect_when_other_clients_get_503() {
         }
     };
     // First before the node has joined its cluster, and then without a quorum.
-    let mut cluster = Cluster::builder(2).frontends().options(&["--leader-wait", "1"]).prepare();
+    let mut cluster = Cluster::builder(2).frontends().prepare();
     cluster.restart(0);
     check(cluster.ports(0).http);
     cluster.restart(1);

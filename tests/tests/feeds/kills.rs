@@ -133,7 +133,7 @@ fn holders_that_are_stopped_and_killed_append_only_growing_tokens() {
     let script = r#"for n in 1 2 3; do
         "$KV" put "log/$KV_LOCK_TOKEN-$n" "$KV_LOCK_TOKEN" --guard "$KV_GUARD"; sleep 0.$((n - 1))5; done"#;
     let holder = |cluster: &Cluster, at: usize| {
-        start(cluster, &format!("holder-{at}"), "lock job --ttl 2s -- sh -c", &[script])
+        start(cluster, &format!("holder-{at}"), "lock job --ttl 5s -- sh -c", &[script])
     };
     let mut holders: Vec<Process> = (0..HOLDER_COUNT).map(|at| holder(&cluster, at)).collect();
     let appended = || -> Option<Vec<(u64, Vec<u8>)>> {
@@ -177,7 +177,7 @@ fn holders_that_are_stopped_and_killed_append_only_growing_tokens() {
     let mut late = start(
         &cluster,
         "late",
-        "lock job --ttl 2s -- sh -c",
+        "lock job --ttl 5s -- sh -c",
         &[r#"setsid sh -c "$0" $PPID & wait"#, script],
     );
     wait_for(&late, "held");

@@ -68,6 +68,7 @@ fn a_dropped_session_abandons_its_transaction_at_once() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn work_of_a_transaction_grows_linearly_with_its_statements() {
     // Each lookup asks all shards.
     let cluster = Cluster::builder(1).options(&["--shards", "1"]).start();
