@@ -45,16 +45,23 @@ fn quiet_clients_make_way_and_whoever_waits_for_an_answer_does_not() {
     cluster.client().put("large", vec![b'x'; 8 << 20]).unwrap();
     let mut waiting = cluster.welcomed(0, client_hello());
     waiting.send(&read_request(&cluster, "large"));
-    let mut quiet: Vec<_> =
-        (0..CLIENTS + 50).map(|_| cluster.welcomed(0, client_hello())).collect();
+    let connect = || cluster.welcomed(0, client_hello());
+    let mut oldest = connect();
+    // In parallel, because a node waits only a few seconds for a client that takes nothing of its answer.
+    let _quiet: Vec<Vec<_>> = thread::scope(|scope| {
+        let connect_share = || (0..(CLIENTS + 64) / 16).map(|_| connect()).collect();
+        let threads: Vec<_> = (0..16).map(|_| scope.spawn(connect_share)).collect();
+        threads.into_iter().map(|thread| thread.join().unwrap()).collect()
+    });
+    let mut youngest = connect();
+    let Some(Frame::Reply(reply)) = waiting.next() else { panic!("whoever waits is answered") };
+    assert!(matches!(reply.body, ClientReply::Read(Some(_))));
     // The youngest is still there, the oldest had to go, and operators get in.
-    quiet.pop().unwrap().status();
-    assert_eq!(quiet.remove(0).next(), None);
+    youngest.status();
+    assert_eq!(oldest.next(), None);
     cluster.kv("cluster status").succeeds();
     let peer = PeerHello { node: NodeId(9), incarnation: Incarnation(9), cluster: None };
     cluster.welcomed(0, Hello { peer: Some(peer), ..client_hello() });
-    let Some(Frame::Reply(reply)) = waiting.next() else { panic!("whoever waits is answered") };
-    assert!(matches!(reply.body, ClientReply::Read(Some(_))));
 }
 
 #[test]

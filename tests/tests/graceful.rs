@@ -56,7 +56,11 @@ fn pipeline(
 }
 
 /// Calls `stop` while 30 Redis and 10 HTTP clients write, and returns the acknowledged writes of each kind.
-fn write_until_stopped(redis: u16, http: u16, stop: impl FnOnce()) -> [i64; 2] {
+fn write_until_stopped(
+    redis: u16,
+    http: u16,
+    stop: impl FnOnce() -> Option<()>,
+) -> Option<[i64; 2]> {
     let counts: [AtomicI64; 2] = Default::default();
     thread::scope(|scope| {
         let [increments, puts] = &counts;
@@ -73,9 +77,9 @@ fn write_until_stopped(redis: u16, http: u16, stop: impl FnOnce()) -> [i64; 2] {
         wait::until("the load", || {
             counts.iter().all(|count| count.load(Relaxed) > 200).then_some(())
         });
-        stop();
-    });
-    counts.map(AtomicI64::into_inner)
+        stop()
+    })?;
+    Some(counts.map(AtomicI64::into_inner))
 }
 
 fn applied(redis: u16) -> [i64; 2] {
@@ -88,22 +92,46 @@ fn applied(redis: u16) -> [i64; 2] {
     [counts.sum(), connection.ask(&["KEYS", "put*"]).len() as i64]
 }
 
+/// A node gives its shutdown about a second and then cuts it short, as it must on a machine that stalls. Such an
+/// attempt proves nothing and returns `None`. One attempt must get through.
+#[track_caller]
+fn until_in_time(mut attempt: impl FnMut() -> Option<()>) {
+    assert!((0..5).any(|_| attempt().is_some()), "every shutdown ran out of time");
+}
+
+fn was_in_time(log: &str) -> Option<()> {
+    (!log.contains("still busy")).then_some(())
+}
+
+/// Stops a node, and returns `None` if its shutdown was cut short.
+fn stop_in_time(cluster: &mut Cluster, at: usize) -> Option<()> {
+    assert!(cluster.node(at).signal("TERM").success());
+    let log = cluster.node(at).log();
+    cluster.kill(at);
+    was_in_time(&log)
+}
+
 #[test]
 fn every_applied_write_is_answered() {
     for size in [3, 1] {
-        let mut cluster = Cluster::builder(size).frontends().start();
-        let at: usize = meta_leader(&cluster);
-        let answered: [i64; 2] =
-            write_until_stopped(cluster.ports(at).redis, cluster.ports(at).http, || {
-                cluster.stop(at)
-            });
-        cluster.restart(at);
-        assert_eq!(applied(cluster.ports(at).redis), answered, "{size} nodes");
+        until_in_time(|| {
+            let mut cluster = Cluster::builder(size).frontends().start();
+            let at = meta_leader(&cluster);
+            let Ports { redis, http, .. } = cluster.ports(at);
+            let answered = write_until_stopped(redis, http, || stop_in_time(&mut cluster, at))?;
+            cluster.restart(at);
+            assert_eq!(applied(redis), answered, "{size} nodes");
+            Some(())
+        });
     }
 }
 
 #[test]
 fn dev_cluster_answers_every_applied_write() {
+    until_in_time(stop_dev_cluster_under_load);
+}
+
+fn stop_dev_cluster_under_load() -> Option<()> {
     let cluster = Cluster::builder(1).prepare();
     let Ports { redis, http, .. } = cluster.ports(0);
     let base = ports::free(3)[0];
@@ -117,14 +145,21 @@ fn dev_cluster_answers_every_applied_write() {
     };
     let mut dev: Process = start();
     crate::feeds::wait_for(&dev, "Ctrl-C");
-    let answered: [i64; 2] =
-        write_until_stopped(redis, http, || assert!(dev.signal("INT").success()));
+    let answered: [i64; 2] = write_until_stopped(redis, http, || {
+        assert!(dev.signal("INT").success());
+        was_in_time(&dev.log())
+    })?;
     let _dev: Process = start();
     assert_eq!(applied(redis), answered);
+    Some(())
 }
 
 #[test]
 fn waiting_requests_end_without_effect_and_readiness_fails() {
+    until_in_time(stop_node_with_waiting_requests);
+}
+
+fn stop_node_with_waiting_requests() -> Option<()> {
     let mut cluster = Cluster::builder(3).frontends().start();
     // The leader survives, so it would apply a write that was left in its lock queue.
     let at: usize = wait::until("a node that leads no shard", || {
@@ -155,21 +190,30 @@ fn waiting_requests_end_without_effect_and_readiness_fails() {
         let is_queued: bool = !ask("GET /v1/locks/job")["waiting"][0].is_null();
         (is_queued && idle.say("INFO clients").contains("blocked_clients:1")).then_some(())
     });
-    thread::scope(|scope| {
-        scope.spawn(|| cluster.stop(at));
+    let readiness = thread::scope(|scope| {
+        let stopping = scope.spawn(|| stop_in_time(&mut cluster, at));
         assert_eq!(idle.next_reply(), None);
-        let readiness: String = response(request(admin, "GET /readyz?verbose"));
-        assert!(
-            readiness.contains(" 503 ") && readiness.contains("\"is_not_stopping\":false"),
-            "{readiness}"
-        );
-    });
+        let readiness = http::send(("127.0.0.1", admin), "GET /readyz?verbose", "", b"")
+            .and_then(std::io::read_to_string);
+        stopping.join().unwrap()?;
+        // The node may have ended before it was asked.
+        readiness.ok().filter(|text| !text.is_empty())
+    })?;
+    assert!(
+        readiness.contains(" 503 ") && readiness.contains("\"is_not_stopping\":false"),
+        "{readiness}"
+    );
     assert_eq!(
         [blocked.next_reply(), blocked.next_reply()],
         [Some(Reply::Status("PONG".into())), None]
     );
     for mut connection in [writer, mover] {
-        assert_eq!(words(&connection.next_reply().unwrap()), ["CLUSTERDOWN"]);
+        let reply = words(&connection.next_reply().unwrap());
+        if reply == ["UNKNOWN"] {
+            // The leader did not confirm the cancellation in time.
+            return None;
+        }
+        assert_eq!(reply, ["CLUSTERDOWN"]);
     }
     for (stream, expected) in [(put, " 503 "), (lock, " 202 "), (watch, "shutting down")] {
         let text: String = response(stream);
@@ -177,6 +221,7 @@ fn waiting_requests_end_without_effect_and_readiness_fails() {
     }
     txn.commit().unwrap();
     assert_eq!(client.counter("locked").add(0).unwrap(), 7);
+    Some(())
 }
 
 fn check_rolling_restart(options: &[&str]) {

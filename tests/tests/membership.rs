@@ -14,6 +14,7 @@ use kv_client::blocking::Client;
 use kv_core::cluster::ClusterMap;
 use kv_core::op::Value;
 use kv_tests::cluster::Cluster;
+use kv_tests::run::Printed;
 use kv_tests::{Scale, wait};
 use serde_json::{Value as Json, json};
 
@@ -300,8 +301,15 @@ fn a_node_with_a_wiped_disk_returns_as_a_new_member() {
     check(&cluster, &[0, 1], "status", 0, &["is not the expected member"]);
     cluster.kill(2);
     cluster.start_with(2, cluster.joining_command(2));
-    let done = ["replacing n3 with n4", "n3 is no longer a member; keep n4 running"];
-    check(&cluster, &[0, 1], "replace-node 3 4", 0, &done);
+    // The command is refused, without any effect, until n4 is reachable again.
+    let replaced = wait::until("the replacement to be accepted", || {
+        let output = cluster.kv_via(&[0, 1], "cluster replace-node 3 4").output();
+        (output.status.code() != Some(2)).then_some(output)
+    });
+    assert!(replaced.status.success(), "{replaced:?}");
+    Printed::from(&replaced)
+        .says("replacing n3 with n4")
+        .says("n3 is no longer a member; keep n4 running");
     // Any member may answer, also one that has not heard yet.
     wait::until("the map without n3", || {
         let ids: Vec<_> = map(&client).members.iter().map(|member| member.id.0).collect();
