@@ -72,7 +72,7 @@ fn every_way_of_writing_keeps_an_index_right_and_refuses_duplicates() {
     }
     assert_eq!(api.ask("PUT /v1/keys/u/1", &[], taken.as_bytes()).error(), "409 duplicate");
     let line = |mail: &str| format!(r#"{{"key":"u/i","value":{}}}"#, escaped(mail));
-    cluster.kv("import -").input(&line("taken")).exits(4).says("'by-mail'");
+    cluster.kv("import -").input(line("taken")).exits(4).says("'by-mail'");
     assert_eq!(
         (find(&client, &index, &Lookup::all()), redis.say("EXISTS x u/1")),
         (vec!["u/0".into()], "0".into())
@@ -83,7 +83,7 @@ fn every_way_of_writing_keeps_an_index_right_and_refuses_duplicates() {
     assert_eq!(redis.ask(&["EVAL", script, "1", "u/3", &user("c")]), ["OK"]);
     assert_eq!(redis.say("RENAME u/3 u/4"), "OK");
     api.ask("PUT /v1/keys/u/5", &[], user("d").as_bytes()).ok();
-    cluster.kv("import -").input(&line("e")).succeeds();
+    cluster.kv("import -").input(line("e")).succeeds();
     client
         .write_batch(WriteBatch::new().put("u/1", user("b")).put("u/2", user("a")).clone())
         .unwrap();
