@@ -7,7 +7,7 @@ mod failover;
 mod support;
 
 use kv_gate::ClientId;
-use kv_types::id::{NodeId, Timestamp};
+use kv_types::id::{NodeId, ShardId, Timestamp};
 use kv_types::machine::Fetched;
 use kv_types::meeting::{self, Message, Serial};
 use kv_types::op::{Found, Value, WriteResult};
@@ -194,6 +194,31 @@ fn a_silent_store_fails_a_read_and_leaves_a_write_unknown() {
         let (mut world, [a]) = World::new();
         let reply: String = world.send(a, request).pass_ms(20_000).take(a);
         assert!(reply.starts_with(code), "{reply}");
+    }
+}
+
+#[test]
+fn a_command_waits_four_seconds_for_a_leader() {
+    let no_leader = ClientReply::Refused(Refusal::NotLeader { shard: ShardId(1), hint: None });
+    for request in ["get k\n", "incr k\n"] {
+        let (mut world, [a]) = World::new();
+        world.send(a, request);
+        let mut after_ms = |millis: u64| {
+            (0..millis / 10).for_each(|_| _ = world.answer_all(&no_leader).pass_ms(10));
+            world.take(a)
+        };
+        assert_eq!(after_ms(3_900), "");
+        let reply = after_ms(400);
+        assert!(reply.starts_with("-CLUSTERDOWN ") || reply.starts_with("-UNKNOWN "), "{reply}");
+    }
+}
+
+/// The driver closes a connection that stays silent in this state.
+#[test]
+fn only_a_client_with_half_a_request_is_in_a_request() {
+    let (mut world, [a]) = World::new();
+    for (bytes, expected) in [("ping\n", false), ("*1\r\n$4\r\npi", true), ("ng\r\n", false)] {
+        world.send(a, bytes).tell(|gate| assert_eq!(gate.is_in_request(a), expected, "{bytes:?}"));
     }
 }
 
