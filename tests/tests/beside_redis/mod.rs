@@ -11,7 +11,7 @@ use kv_client::blocking::Client;
 use kv_core::rng::Rng;
 use kv_tests::Scale;
 use kv_tests::cluster::Cluster;
-use kv_tests::doors::{Connection, Redis};
+use kv_tests::redis::{Connection, Redis};
 
 /// Commands on keys of any type.
 const COMMON: &str = "TYPE k,DEL k,PERSIST k,PEXPIRETIME k,PEXPIREAT k t w";
@@ -175,14 +175,26 @@ impl Pair {
 }
 
 #[test]
+#[ignore = "needs redis-server"]
 fn random_commands_get_the_answers_of_redis() {
-    let cluster = Cluster::raised(1);
-    let Some(redis) = Redis::start(&cluster.path("redis.log")) else { return };
-    let has_field_expiry = redis.connect().ask(&["HPERSIST", "k", "FIELDS", "1", "f"]) != ["ERR"];
+    let cluster = Cluster::start(1);
+    compare_types(&cluster, &Redis::start(&cluster.path("redis.log")), &TYPES, false);
+}
+
+#[test]
+#[ignore = "needs .ci/servers"]
+fn expiring_fields_get_the_answers_of_a_current_redis() {
+    let cluster = Cluster::start(1);
+    let redis = Redis::start_current("redis-server", &cluster.path("redis.log"));
+    let [.., hashes] = TYPES;
+    compare_types(&cluster, &redis, &[hashes], true);
+}
+
+fn compare_types(cluster: &Cluster, redis: &Redis, types: &[(&str, &str)], has_field_expiry: bool) {
     let count = if Scale::from_env() == Scale::Full { 100_000 } else { 10_000 };
     let client = cluster.client();
     thread::scope(|scope| {
-        for (seed, (other, forms)) in (0..CLIENTS * TYPES.len() as u64).zip(TYPES.iter().cycle()) {
+        for (seed, (other, forms)) in (0..CLIENTS * types.len() as u64).zip(types.iter().cycle()) {
             let (rng, prefix) = (Rng::fork(seed, "commands"), format!("{seed}/"));
             let mut pair = Pair { ours: client.clone(), theirs: redis.connect(), rng, prefix };
             scope.spawn(move || {
@@ -190,9 +202,7 @@ fn random_commands_get_the_answers_of_redis() {
                     let command = match pair.rng.below(100) {
                         0 => pair.command(other),
                         1..5 => pair.command(COMMON),
-                        5..20 if has_field_expiry && forms.starts_with('H') => {
-                            pair.command(FIELD_EXPIRY)
-                        }
+                        5..20 if has_field_expiry => pair.command(FIELD_EXPIRY),
                         _ => pair.command(forms),
                     };
                     pair.compare(&command.iter().map(String::as_str).collect::<Vec<&str>>());

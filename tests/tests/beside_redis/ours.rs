@@ -31,7 +31,7 @@ one_word! {
     u64: |it| it.to_string();
     i64: |it| it.to_string();
     f64: |it| it.to_string();
-    Bytes: |it| kv_tests::doors::text(&it);
+    Bytes: |it| kv_tests::redis::text(&it);
 }
 
 impl<T: Words> Words for Option<T> {

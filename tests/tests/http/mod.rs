@@ -8,13 +8,13 @@ use std::net::TcpStream;
 use std::thread;
 
 use api::Api;
-use kv_tests::doors::Doors;
+use kv_tests::cluster::Cluster;
 use serde_json::{Value, json};
 
 #[test]
 fn every_described_operation_works_as_described() {
-    let doors = Doors::start(1);
-    let api = Api::at(doors.http[0]);
+    let cluster = Cluster::builder(1).frontends().start();
+    let api = Api::at(cluster.ports(0).http);
     let version = api.ask("PUT /v1/keys/a/%00%FF", &[], b"\xff\x00").ok()["version"]
         .as_str()
         .unwrap()
@@ -45,7 +45,9 @@ fn every_described_operation_works_as_described() {
     );
     assert_eq!(api.ask("PUT /v1/keyspaces/shop", &[], b"").error(), "409 exists");
     api.ask("PATCH /v1/keyspaces/shop", &[], br#"{"size_limit":null,"retention_ms":9000000}"#);
-    let shop = &api.ask("GET /v1/keyspaces", &[], b"").ok()["keyspaces"][0];
+    let listed = api.ask("GET /v1/keyspaces", &[], b"").ok();
+    let shop =
+        listed["keyspaces"].as_array().unwrap().iter().find(|it| it["name"] == "shop").unwrap();
     assert_eq!((&shop["size_limit"], &shop["retention_ms"]), (&Value::Null, &json!(9_000_000)));
     let keys: Vec<String> = (0..2_500).map(|at| format!("k {at:04}")).collect();
     let writes: Vec<Value> =
@@ -90,7 +92,7 @@ fn every_described_operation_works_as_described() {
         done["results"],
         json!([null, { "key": "t", "value": "1", "version": done["version"] }])
     );
-    doors.connect(0).say("RPUSH u a");
+    cluster.redis(0).say("RPUSH u a");
     let items = &api.ask("GET /v1/keys", &[], b"").ok()["items"];
     assert!(
         items[0]["expires_at_ms"].is_u64()
@@ -157,9 +159,9 @@ fn every_described_operation_works_as_described() {
 
 #[test]
 fn request_with_an_idempotency_key_counts_once_at_whichever_nodes_it_arrives() {
-    let doors = Doors::start(3);
+    let cluster = Cluster::builder(3).frontends().start();
     let send = |at: usize, body: &'static [u8]| {
-        Api::at(doors.http[at % 3]).ask(
+        Api::at(cluster.ports(at % 3).http).ask(
             "PUT /v1/keys/lock",
             &[("Idempotency-Key", "7"), ("If-None-Match", "*")],
             body,
@@ -169,22 +171,23 @@ fn request_with_an_idempotency_key_counts_once_at_whichever_nodes_it_arrives() {
         let senders: Vec<_> = (0..6).map(|at| scope.spawn(move || send(at, b"me"))).collect();
         senders.into_iter().map(|sender| sender.join().unwrap()).collect()
     });
-    let stored = Api::at(doors.http[0]).ask("GET /v1/keys/lock", &[], b"").ok();
+    let stored = Api::at(cluster.ports(0).http).ask("GET /v1/keys/lock", &[], b"").ok();
     assert!(answers.iter().all(|answer| answer.ok()["version"] == stored["version"]));
     assert_eq!(
         answers.iter().filter(|answer| answer.header("idempotent-replayed").is_none()).count(),
         1
     );
-    assert_eq!(doors.connect(0).say("DEL lock"), "1");
+    assert_eq!(cluster.redis(0).say("DEL lock"), "1");
     assert_eq!(send(1, b"me").ok()["version"], stored["version"]);
     assert_eq!(send(2, b"you").error(), "422 key_reused");
-    assert_eq!(doors.connect(0).say("DBSIZE"), "0");
+    assert_eq!(cluster.redis(0).say("DBSIZE"), "0");
 }
 
 #[test]
 fn foreign_pages_and_bad_input_are_refused_and_change_nothing() {
-    let doors = Doors::start(1);
-    let (api, own) = (Api::at(doors.http[0]), format!("http://127.0.0.1:{}", doors.http[0]));
+    let cluster = Cluster::builder(1).frontends().options(&["--http-host", "kv.example"]).start();
+    let (api, own) =
+        (Api::at(cluster.ports(0).http), format!("http://127.0.0.1:{}", cluster.ports(0).http));
     for header in [
         ("Host", "evil.example"),
         ("Host", "localhost.evil.example"),
@@ -222,7 +225,7 @@ fn foreign_pages_and_bad_input_are_refused_and_change_nothing() {
         assert_eq!(api.ask(request, &[], body).error(), expected, "{request:.40}");
     }
     let (mut stream, mut answer) =
-        (TcpStream::connect(("127.0.0.1", doors.http[0])).unwrap(), [0; 12]);
+        (TcpStream::connect(("127.0.0.1", cluster.ports(0).http)).unwrap(), [0; 12]);
     stream
         .write_all(
             b"PUT /v1/keys/a HTTP/1.1\r\nHost: localhost\r\nContent-Length: 99999999999\r\n\r\n",
@@ -236,8 +239,9 @@ fn foreign_pages_and_bad_input_are_refused_and_change_nothing() {
 
 #[test]
 fn header_that_would_be_ignored_refuses_the_request() {
-    let doors = Doors::start(1);
-    let (api, batch) = (Api::at(doors.http[0]), br#"{"writes":[{"put":{"key":"f","value":"b"}}]}"#);
+    let cluster = Cluster::builder(1).frontends().start();
+    let (api, batch) =
+        (Api::at(cluster.ports(0).http), br#"{"writes":[{"put":{"key":"f","value":"b"}}]}"#);
     api.ask("PUT /v1/keys/f", &[], b"0123456789").ok();
     api.ask("PUT /v1/keyspaces/shop", &[], b"");
     api.ask("PUT /v1/keys/once", &[("Idempotency-Key", "1")], b"").ok();
@@ -268,12 +272,12 @@ fn header_that_would_be_ignored_refuses_the_request() {
             .contains("never expires")
     );
     assert_eq!(api.ask("DELETE /v1/keyspaces/shop?purge", &[], b"").status, 204);
-    assert!(doors.cluster.client().undrop_keyspace("shop", "shop").is_err());
+    assert!(cluster.client().undrop_keyspace("shop", "shop").is_err());
 
-    doors.connect(0).say("INCR f-count");
-    doors.connect(0).say("LPOP f");
+    cluster.redis(0).say("INCR f-count");
+    cluster.redis(0).say("LPOP f");
     let metrics =
-        crate::observed::get(&format!("127.0.0.1:{}", doors.admin[0]), "/metrics").unwrap();
+        crate::observed::get(&format!("127.0.0.1:{}", cluster.ports(0).admin), "/metrics").unwrap();
     for line in [
         r#"kv_port_requests_total{port="http",command="batch"} 1"#,
         r#"kv_port_errors_total{port="http",command="put"} 4"#,
@@ -286,21 +290,20 @@ fn header_that_would_be_ignored_refuses_the_request() {
 
 #[test]
 fn full_disk_is_told_as_such_and_takes_deletes() {
-    let mut doors = Doors::start(1);
-    Api::at(doors.http[0]).ask("PUT /v1/keys/k", &[], b"v").ok();
-    doors.cluster.stop(0);
+    let mut cluster = Cluster::builder(1).frontends().start();
+    Api::at(cluster.ports(0).http).ask("PUT /v1/keys/k", &[], b"v").ok();
+    cluster.stop(0);
     let mut command = kv_tests::build::kv_node();
-    let args = doors
-        .cluster
+    let args = cluster
         .command(0)
         .get_args()
         .map(|it| if it == "64" { "1048576".into() } else { it.to_owned() })
         .collect::<Vec<_>>();
-    command.args(args).args(["--http", &format!("127.0.0.1:{}", doors.http[0])]);
-    doors.cluster.start_with(0, command);
-    kv_tests::wait::until("a full disk", || doors.cluster.status(0)?.is_full.then_some(()));
-    doors.cluster.wait_until_ready();
-    let api = Api::at(doors.http[0]);
+    command.args(args);
+    cluster.start_with(0, command);
+    kv_tests::wait::until("a full disk", || cluster.status(0)?.is_full.then_some(()));
+    cluster.wait_until_ready();
+    let api = Api::at(cluster.ports(0).http);
     api.ask("GET /v1/keys/k", &[], b"").ok();
     assert_eq!(api.ask("PUT /v1/keys/k", &[], b"w").error(), "507 full");
     assert_eq!(api.ask("PUT /v1/keys/k", &[("Idempotency-Key", "1")], b"w").error(), "507 full");

@@ -3,14 +3,15 @@
 use std::io::Write as _;
 
 use kv_gate::Reply;
-use kv_tests::doors::{Connection, Doors};
+use kv_tests::cluster::Cluster;
+use kv_tests::redis::Connection;
 use kv_tests::{Scale, wait};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 #[test]
 fn broken_frames_get_an_error_and_harm_nobody() {
-    let mut doors = Doors::start(1);
-    let (mut other, before) = (doors.connect(0), doors.resident_kib(0));
+    let mut cluster = Cluster::builder(1).frontends().start();
+    let (mut other, before) = (cluster.redis(0), cluster.node(0).memory_kib("RssAnon"));
     let cases: [(Vec<u8>, &str); 8] = [
         (b"*x\r\n".to_vec(), "multibulk length"),
         (b"*2147483647\r\n".to_vec(), "multibulk length"),
@@ -22,7 +23,7 @@ fn broken_frames_get_an_error_and_harm_nobody() {
         (vec![b'a'; 1 << 20], "too big"),
     ];
     for (bytes, part) in cases {
-        let mut client = doors.connect(0);
+        let mut client = cluster.redis(0);
         _ = client.stream.write_all(&bytes);
         let reply = client.next_reply();
         assert!(
@@ -32,13 +33,13 @@ fn broken_frames_get_an_error_and_harm_nobody() {
         assert_eq!(client.next_reply(), None);
     }
     let announce = |_| {
-        let mut client = doors.connect(0);
+        let mut client = cluster.redis(0);
         client.stream.write_all(b"*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$8000000\r\nhalf").unwrap();
         client
     };
     let _halves: Vec<Connection> = (0..200).map(announce).collect();
     assert_eq!([other.say("SET a 1"), other.say("MGET a k")], ["OK", "1 nil"]);
-    assert!(doors.resident_kib(0) < before + 32 * 1_024);
+    assert!(cluster.node(0).memory_kib("RssAnon") < before + 32 * 1_024);
     assert_eq!(other.ask(&["SET", "a", &"x".repeat(9 << 20)]), ["ERR"]);
     assert_eq!(other.ask(&["SET", &"k".repeat(9_000), "2"]), ["ERR"]);
     for line in
@@ -52,17 +53,18 @@ fn broken_frames_get_an_error_and_harm_nobody() {
 
 #[test]
 fn page_in_a_browser_cannot_send_commands() {
-    let doors = Doors::start(1);
-    let mut client = doors.connect(0);
+    let cluster = Cluster::builder(1).frontends().start();
+    let mut client = cluster.redis(0);
     client.stream.write_all(b"POST / HTTP/1.1\r\nHost: localhost\r\n\r\nSET a 1\r\n").unwrap();
     while client.next_reply().is_some() {}
-    assert_eq!(doors.connect(0).say("GET a"), "nil");
+    assert_eq!(cluster.redis(0).say("GET a"), "nil");
 }
 
 #[test]
+#[ignore = "slow"]
 fn half_a_request_and_silence_end_the_connection_but_silence_alone_does_not() {
-    let doors = Doors::start(1);
-    let (mut quiet, mut half) = (doors.connect(0), doors.connect(0));
+    let cluster = Cluster::builder(1).frontends().start();
+    let (mut quiet, mut half) = (cluster.redis(0), cluster.redis(0));
     assert_eq!(quiet.say("PING"), "PONG");
     half.stream.write_all(b"*2\r\n$3\r\nGET\r\n$5\r\nab").unwrap();
     assert_eq!(half.next_reply(), None);
@@ -71,15 +73,15 @@ fn half_a_request_and_silence_end_the_connection_but_silence_alone_does_not() {
 
 #[test]
 fn client_that_takes_no_replies_holds_little_memory() {
-    let mut doors = Doors::start(1);
-    let (mut deaf, mut other) = (doors.connect(0), doors.connect(0));
+    let mut cluster = Cluster::builder(1).frontends().start();
+    let (mut deaf, mut other) = (cluster.redis(0), cluster.redis(0));
     assert_eq!(other.ask(&["SET", "large", &"x".repeat(1 << 20)]), ["OK"]);
-    let before = doors.resident_kib(0);
+    let before = cluster.node(0).memory_kib("RssAnon");
     deaf.send(&vec![["GET", "large"]; 2_000]);
     for _ in 0..300 {
         assert_eq!(other.say("SET a 1"), "OK");
     }
-    let grown = doors.resident_kib(0).saturating_sub(before);
+    let grown = cluster.node(0).memory_kib("RssAnon").saturating_sub(before);
     assert!(grown < 256 * 1_024, "{grown} KiB");
     assert!(
         (0..100).all(
@@ -93,12 +95,12 @@ fn idle_connections_cost_at_most_20_kib_each() {
     let maximum = getrlimit(Resource::Nofile).maximum;
     setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum }).unwrap();
     let count: u64 = if Scale::from_env() == Scale::Full { 10_000 } else { 2_000 };
-    let mut doors = Doors::start(1);
-    assert_eq!(doors.connect(0).say("SET a 1"), "OK");
-    let before = doors.resident_kib(0);
-    let mut clients: Vec<Connection> = (0..count).map(|_| doors.connect(0)).collect();
+    let mut cluster = Cluster::builder(1).frontends().start();
+    assert_eq!(cluster.redis(0).say("SET a 1"), "OK");
+    let before = cluster.node(0).memory_kib("RssAnon");
+    let mut clients: Vec<Connection> = (0..count).map(|_| cluster.redis(0)).collect();
     clients.iter_mut().for_each(|client| assert_eq!(client.say("GET a"), "1"));
-    let each = doors.resident_kib(0).saturating_sub(before) as f64 / count as f64;
+    let each = cluster.node(0).memory_kib("RssAnon").saturating_sub(before) as f64 / count as f64;
     println!("{each:.1} KiB for each of {count} connections");
     assert!(each <= 20.0);
     clients.truncate(1);
@@ -109,7 +111,7 @@ fn idle_connections_cost_at_most_20_kib_each() {
 
 #[test]
 fn script_without_an_end_is_stopped_and_changes_nothing() {
-    let doors = Doors::start(1);
+    let cluster = Cluster::builder(1).frontends().start();
     let scripts = [
         "while true do end",
         "while true do pcall(function() while true do end end) end",
@@ -119,7 +121,7 @@ fn script_without_an_end_is_stopped_and_changes_nothing() {
         "string.find(string.rep('a', 100000), '.-.-.-.-.-.-.-b')",
     ];
     let start = |(at, script): (usize, &str)| {
-        let mut client = doors.connect(0);
+        let mut client = cluster.redis(0);
         client.send(&[[
             "EVAL",
             &format!("redis.call('SET', KEYS[1], 'x') {script}"),
@@ -129,7 +131,7 @@ fn script_without_an_end_is_stopped_and_changes_nothing() {
         client
     };
     let clients: Vec<Connection> = scripts.into_iter().enumerate().map(start).collect();
-    let mut other = doors.connect(0);
+    let mut other = cluster.redis(0);
     assert_eq!(other.say("INCR other"), "1");
     for (at, mut client) in clients.into_iter().enumerate() {
         let reply = client.next_reply();

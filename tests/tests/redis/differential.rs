@@ -6,9 +6,11 @@ use std::thread;
 
 use kv_gate::Reply;
 use kv_tests::Scale;
-use kv_tests::doors::{Connection, Doors, Redis, text, words};
+use kv_tests::cluster::Cluster;
+use kv_tests::redis::{Connection, Redis, text, words};
 
 use super::grammar::Grammar;
+use super::patient_cluster;
 
 const WORKER_COUNT: u64 = 12;
 
@@ -154,30 +156,30 @@ impl Pair {
 }
 
 #[test]
+#[ignore = "needs redis-server"]
 fn random_commands_are_answered_as_by_redis() {
-    let doors = Doors::start(3);
-    let Some(redis) = Redis::start(&doors.cluster.path("redis.log")) else { return };
+    let cluster = patient_cluster();
+    let redis = Redis::start(&cluster.path("redis.log"));
     let count = if Scale::from_env() == Scale::Full { 200_000 } else { 24_000 };
-    compare(&doors, &redis, Grammar::new, count);
+    compare(&cluster, &redis, Grammar::new, count);
 }
 
 #[test]
+#[ignore = "needs .ci/servers"]
 fn newer_commands_are_answered_as_by_a_current_redis() {
-    let doors = Doors::start(3);
-    let Some(redis) = Redis::start_current("redis-server", &doors.cluster.path("redis.log")) else {
-        return;
-    };
+    let cluster = patient_cluster();
+    let redis = Redis::start_current("redis-server", &cluster.path("redis.log"));
     compare(
-        &doors,
+        &cluster,
         &redis,
         Grammar::newer,
         if Scale::from_env() == Scale::Full { 50_000 } else { 3_000 },
     );
 }
 
-fn compare(doors: &Doors, redis: &Redis, grammar: fn(u64) -> Grammar, count: usize) {
+fn compare(cluster: &Cluster, redis: &Redis, grammar: fn(u64) -> Grammar, count: usize) {
     let work = |seed: u64| {
-        let connections = [redis.connect(), doors.connect(seed as usize % 3)];
+        let connections = [redis.connect(), cluster.redis(seed as usize % 3)];
         let mut pair =
             Pair { connections, grammar: grammar(seed), count: 0, differences: BTreeMap::new() };
         pair.exchange(&[vec!["HELLO".to_owned(), (2 + seed % 2).to_string()]]);

@@ -4,8 +4,11 @@ use std::collections::BTreeSet;
 use std::fs;
 
 use kv_gate::Reply;
-use kv_tests::doors::{Connection, Doors, words};
+use kv_tests::cluster::Cluster;
+use kv_tests::redis::{Connection, words};
 use kv_tests::workspace_root;
+
+use super::patient_cluster;
 
 /// Sends lines of the form `command => words of the reply`.
 #[track_caller]
@@ -18,8 +21,8 @@ fn check(client: &mut Connection, lines: &[&str]) {
 
 #[test]
 fn watch_sees_every_change_from_any_node() {
-    let doors = Doors::start(3);
-    let [mut one, mut other] = [0, 1].map(|at| doors.connect(at));
+    let cluster = Cluster::builder(3).frontends().start();
+    let [mut one, mut other] = [0, 1].map(|at| cluster.redis(at));
     for (before, change, expected) in [
         ("SET k 1", "GET k", "OK"),
         ("SET k 1", "SET k 1", ""),
@@ -42,8 +45,8 @@ fn watch_sees_every_change_from_any_node() {
 
 #[test]
 fn databases_are_keyspaces_and_the_harness_of_redis_finds_its_commands() {
-    let doors = Doors::start(3);
-    let [mut one, mut other] = [0, 2].map(|at| doors.connect(at));
+    let cluster = Cluster::builder(3).frontends().start();
+    let [mut one, mut other] = [0, 2].map(|at| cluster.redis(at));
     check(
         &mut one,
         &[
@@ -64,11 +67,8 @@ fn databases_are_keyspaces_and_the_harness_of_redis_finds_its_commands() {
             "WAIT 2 5000 => 2",
         ],
     );
-    assert_eq!(
-        doors.cluster.kv(&["--keyspace", "db9", "get", "k"], "").stdout.trim_ascii(),
-        b"nine"
-    );
-    doors.cluster.check_values(&[("k", Some("zero"))]);
+    assert_eq!(cluster.kv("--keyspace db9 get k").succeeds().stdout.trim(), "nine");
+    cluster.check_values(&[("k", Some("zero"))]);
     check(
         &mut one,
         &[
@@ -114,8 +114,8 @@ fn databases_are_keyspaces_and_the_harness_of_redis_finds_its_commands() {
 
 #[test]
 fn pipelines_of_sets_keep_their_order_while_nodes_compete_for_the_keys() {
-    let doors = Doors::start(3);
-    let mut clients: Vec<Connection> = (0..24).map(|at| doors.connect(at % 3)).collect();
+    let cluster = patient_cluster();
+    let mut clients: Vec<Connection> = (0..24).map(|at| cluster.redis(at % 3)).collect();
     for round in 0..4 {
         for (at, client) in clients.iter_mut().enumerate() {
             let set = |number: usize| {
@@ -137,18 +137,20 @@ fn pipelines_of_sets_keep_their_order_while_nodes_compete_for_the_keys() {
 
 #[test]
 fn scans_return_what_stays_while_the_rest_changes() {
-    let doors = Doors::start(1);
-    let mut client = doors.connect(0);
+    let cluster = Cluster::builder(1).frontends().start();
+    let mut client = cluster.redis(0);
     for (scan, add, remove) in [
         ("SCAN", "SET {} v", "DEL"),
         ("SSCAN s", "SADD s {}", "SREM s"),
         ("HSCAN h", "HSET h {} v", "HDEL h"),
     ] {
-        (0..900).for_each(|at| drop(client.say(&add.replace("{}", &format!("m{at}")))));
+        let lines = Vec::from_iter((0..900).map(|at| add.replace("{}", &format!("m{at}"))));
+        client.send(&Vec::from_iter(lines.iter().map(|line| Vec::from_iter(line.split(' ')))));
+        lines.iter().for_each(|_| drop(client.next_reply().unwrap()));
         let (mut cursor, mut seen, mut page_count) = ("0".to_owned(), BTreeSet::new(), 0);
         while page_count == 0 || cursor != "0" {
-            let mut page = doors
-                .connect(0)
+            let mut page = cluster
+                .redis(0)
                 .say(&format!("{scan} {cursor} MATCH m* COUNT 70"))
                 .split(' ')
                 .map(str::to_owned)
@@ -167,8 +169,8 @@ fn scans_return_what_stays_while_the_rest_changes() {
 
 #[test]
 fn publications_reach_subscribers_at_other_nodes_in_order() {
-    let doors = Doors::start(3);
-    let [mut publisher, mut named, mut patterned] = [0, 1, 2].map(|at| doors.connect(at));
+    let cluster = Cluster::builder(3).frontends().start();
+    let [mut publisher, mut named, mut patterned] = [0, 1, 2].map(|at| cluster.redis(at));
     check(&mut named, &["SUBSCRIBE news => subscribe news 1", "GET k => ERR"]);
     patterned.say("HELLO 3");
     check(&mut patterned, &["PSUBSCRIBE n* => psubscribe n* 1", "GET k => nil"]);
@@ -190,8 +192,8 @@ fn publications_reach_subscribers_at_other_nodes_in_order() {
 
 #[test]
 fn scripts_and_functions_are_known_at_every_node() {
-    let doors = Doors::start(3);
-    let [mut one, mut other] = [0, 1].map(|at| doors.connect(at));
+    let cluster = Cluster::builder(3).frontends().start();
+    let [mut one, mut other] = [0, 1].map(|at| cluster.redis(at));
     check(&mut other, &[&format!("EVALSHA {} 0 => NOSCRIPT", "0".repeat(40))]);
     let digest =
         one.ask(&["SCRIPT", "LOAD", "return redis.call('INCRBY', KEYS[1], ARGV[1])"]).concat();
@@ -208,8 +210,8 @@ fn scripts_and_functions_are_known_at_every_node() {
 
 #[test]
 fn stream_with_its_groups_survives_export_and_import() {
-    let doors = Doors::start(1);
-    let mut client = doors.connect(0);
+    let cluster = Cluster::builder(1).frontends().start();
+    let mut client = cluster.redis(0);
     check(
         &mut client,
         &[
@@ -223,14 +225,9 @@ fn stream_with_its_groups_survives_export_and_import() {
         &mut client,
         &["XGROUP CREATE s g 0 => OK", "XREADGROUP GROUP g ann COUNT 1 STREAMS s > => s 1-1 a b"],
     );
-    let file = doors.cluster.path("all.jsonl").display().to_string();
-    let run = |args: &[&str]| {
-        let output = doors.cluster.kv(args, "");
-        assert!(output.status.success(), "{output:?}");
-    };
-    run(&["export", &file]);
+    cluster.kv("export all.jsonl").succeeds();
     check(&mut client, &["FLUSHALL => OK"]);
-    run(&["import", &file]);
+    cluster.kv("import all.jsonl").succeeds();
     check(
         &mut client,
         &["XLEN s => 2", "XPENDING s g => 1 1-1 1-1 ann 1", "XADD s 3-1 g h => ERR"],
@@ -253,8 +250,8 @@ fn guide_has_the_table_of_the_code() {
 
 #[test]
 fn a_misspelled_first_line_of_a_script_is_refused() {
-    let doors = Doors::start(1);
-    let mut client: Connection = doors.connect(0);
+    let cluster = Cluster::builder(1).frontends().start();
+    let mut client: Connection = cluster.redis(0);
     for (line, expected) in [
         ("flags=no-writes,allow-oom", "1"),
         ("flags=", "1"),

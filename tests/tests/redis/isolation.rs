@@ -1,31 +1,47 @@
 //! A node without a quorum closes the connections that only listen, and an election closes none.
 
 use std::io::{BufRead as _, BufReader, Read as _};
+use std::net::TcpStream;
 
-use kv_tests::doors::{Connection, Doors, words};
+use kv_tests::cluster::Cluster;
+use kv_tests::redis::{Connection, words};
 use kv_tests::wait;
 
-use crate::graceful::{meta_leader, request, response, start};
+use super::patient_cluster;
+use crate::graceful::{meta_leader, request, response};
 
-#[test]
-fn listeners_survive_an_election_but_not_the_loss_of_quorum() {
-    let mut doors: Doors = start(3, "");
-    let leader: usize = meta_leader(&doors);
-    let [at, other]: [usize; 2] = [1, 2].map(|step| (leader + step) % 3);
-    assert!(response(request(doors.http[at], "PUT /v1/feed")).contains(" 200 "));
-    let [mut subscriber, mut monitor, mut cache, mut plain]: [Connection; 4] =
-        [(); 4].map(|()| doors.connect(at));
+/// A subscriber, a monitor, a cache and a watch at a node.
+fn listen(cluster: &Cluster, at: usize) -> ([Connection; 3], TcpStream) {
+    assert!(response(request(cluster.ports(at).http, "PUT /v1/feed")).contains(" 200 "));
+    let [mut subscriber, mut monitor, mut cache] = [at; 3].map(|at| cluster.redis(at));
     assert_eq!(subscriber.say("SUBSCRIBE news"), "subscribe news 1");
     cache.say("HELLO 3");
     assert_eq!([cache.say("CLIENT TRACKING ON"), monitor.say("MONITOR")], ["OK", "OK"]);
-    let mut watch = request(doors.http[at], "GET /v1/watch");
+    let mut watch = request(cluster.ports(at).http, "GET /v1/watch");
     watch.read_exact(&mut [0]).unwrap();
+    ([subscriber, monitor, cache], watch)
+}
 
-    doors.cluster.kill(leader);
+#[test]
+fn listeners_survive_an_election() {
+    let mut cluster = patient_cluster();
+    let leader = meta_leader(&cluster);
+    let at = (leader + 1) % 3;
+    let ([mut subscriber, _, mut cache], _) = listen(&cluster, at);
+    cluster.kill(leader);
+    let mut plain = cluster.redis(at);
     wait::until("a new leader", || (plain.say("PUBLISH news elected") == "1").then_some(()));
     assert_eq!(words(&subscriber.next_reply().unwrap()), ["message", "news", "elected"]);
+    assert_eq!(cache.say("PING"), "PONG");
+}
 
-    doors.cluster.kill(other);
+#[test]
+fn listeners_are_closed_while_there_is_no_quorum() {
+    let mut cluster = Cluster::builder(3).frontends().start();
+    let at = 0;
+    let ([subscriber, monitor, mut cache], watch) = listen(&cluster, at);
+    let mut plain = cluster.redis(at);
+    [1, 2].into_iter().for_each(|other| cluster.kill(other));
     let events: String = response(watch);
     assert!(
         events.contains("event: error") && events.contains("cannot reach a quorum"),
@@ -37,9 +53,9 @@ fn listeners_survive_an_election_but_not_the_loss_of_quorum() {
     }
     assert_eq!(plain.say("PING"), "PONG");
 
-    doors.restart(other);
+    cluster.restart(1);
     wait::until("watches to work again", || {
-        let lines = BufReader::new(request(doors.http[at], "GET /v1/watch")).lines();
+        let lines = BufReader::new(request(cluster.ports(at).http, "GET /v1/watch")).lines();
         lines.map_while(Result::ok).find(|line| line == "event: progress")
     });
 }

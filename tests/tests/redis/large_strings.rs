@@ -2,7 +2,8 @@
 
 use kv_core::rng::Rng;
 use kv_gate::Reply;
-use kv_tests::doors::{Connection, Doors, Redis};
+use kv_tests::cluster::Cluster;
+use kv_tests::redis::{Connection, Redis};
 
 const BYTES: u64 = 90_000;
 
@@ -35,10 +36,11 @@ fn draw(rng: &mut Rng) -> String {
 }
 
 #[test]
+#[ignore = "needs redis-server"]
 fn parts_of_large_strings_are_read_and_written_as_by_redis() {
-    let doors = Doors::start(3);
-    let Some(redis) = Redis::start(&doors.cluster.path("redis.log")) else { return };
-    let (mut connections, mut rng) = ([redis.connect(), doors.connect(0)], Rng::fork(1, "strings"));
+    let cluster = Cluster::builder(3).frontends().start();
+    let redis = Redis::start(&cluster.path("redis.log"));
+    let (mut connections, mut rng) = ([redis.connect(), cluster.redis(0)], Rng::fork(1, "strings"));
     for round in 0..240 {
         let mut lines: Vec<String> = (0..1 + round % 4).map(|_| draw(&mut rng)).collect();
         if round % 3 == 0 {
@@ -56,8 +58,8 @@ fn parts_of_large_strings_are_read_and_written_as_by_redis() {
 /// If each update copied the whole string, they would exceed the work limit of a transaction.
 #[test]
 fn thousands_of_updates_of_a_string_that_was_written_whole_fit_into_one_transaction() {
-    let doors = Doors::start(1);
-    let (mut connection, megabyte): (Connection, String) = (doors.connect(0), "a".repeat(1 << 20));
+    let cluster = Cluster::builder(1).frontends().start();
+    let (mut connection, megabyte): (Connection, String) = (cluster.redis(0), "a".repeat(1 << 20));
     let (set, multi): (Vec<&str>, Vec<&str>) = (vec!["SET", "k", &megabyte], vec!["MULTI"]);
     for mut commands in [vec![set.clone(), multi.clone()], vec![multi, set]] {
         commands.extend(vec![vec!["APPEND", "k", "b"]; 3_000]);

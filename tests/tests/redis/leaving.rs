@@ -2,59 +2,85 @@
 //!
 //! What would go wrong: a library gives up during an outage and sends its command again, and both copies run.
 
-use std::io::Read as _;
+use std::io::read_to_string;
 use std::net::TcpStream;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use kv_tests::doors::Doors;
+use kv_core::node::Status;
+use kv_tests::cluster::Cluster;
+use kv_tests::redis::Connection;
 use kv_tests::{http, wait};
 
-fn put(port: u16, key: &str) -> TcpStream {
-    http::send(("127.0.0.1", port), &format!("PUT /v1/keys/{key}"), "", b"1").unwrap()
+fn put(cluster: &Cluster, key: &str) -> TcpStream {
+    http::send(("127.0.0.1", cluster.ports(0).http), &format!("PUT /v1/keys/{key}"), "", b"1")
+        .unwrap()
+}
+
+/// Leaves the first node alone, and waits until it knows that.
+fn lose_quorum(cluster: &mut Cluster) {
+    [1, 2].into_iter().for_each(|at| cluster.kill(at));
+    let is_leaderless = |status: &Status| status.shards.iter().all(|it| it.leader.is_none());
+    wait::until("the end of all leaderships", || cluster.status(0).filter(is_leaderless));
+}
+
+fn regain_quorum(cluster: &mut Cluster) {
+    [1, 2].into_iter().for_each(|at| cluster.restart(at));
+    cluster.wait_until_ready();
+    // A command that still waited would be repeated within this time.
+    std::thread::sleep(Duration::from_secs(1));
+}
+
+#[test]
+fn commands_that_have_waited_too_long_for_a_leader_fail_and_never_run() {
+    let mut cluster = Cluster::builder(3).frontends().options(&["--leader-wait", "1"]).start();
+    assert_eq!(cluster.redis(0).say("SET count 0"), "OK");
+    lose_quorum(&mut cluster);
+    let waiting = put(&cluster, "answered");
+    // The scripted tests of kv-gate check the limit of these commands. The request has the same, so it ends before
+    // the last of them. Its general deadline is ten times as long.
+    for _ in 0..3 {
+        assert!(["UNKNOWN", "CLUSTERDOWN"].contains(&&*cluster.redis(0).say("INCR count")));
+    }
+    waiting.set_nonblocking(true).unwrap();
+    let answer = read_to_string(waiting).expect("the request has been answered");
+    assert!(answer.contains(" 50"), "{answer}");
+    regain_quorum(&mut cluster);
+    assert_eq!(cluster.redis(0).say("MGET count answered"), "0 nil");
 }
 
 #[test]
 fn commands_of_a_client_that_has_left_run_unless_they_wait_for_a_leader() {
-    let mut doors = Doors::start(3);
-    let mut staying = doors.connect(0);
+    // With the longest wait, nothing but the departure of their clients ends the commands.
+    let mut cluster = Cluster::builder(3).frontends().options(&["--leader-wait", "20"]).start();
+    let mut staying = cluster.redis(0);
     assert_eq!(staying.say("RPUSH jobs a b c"), "3");
-    doors.connect(0).send(&vec![["INCR", "sound"]; 200]);
-    drop(put(doors.http[0], "sound-put"));
+    cluster.redis(0).send(&vec![["INCR", "sound"]; 200]);
+    drop(put(&cluster, "sound-put"));
     wait::until("all that was sent", || {
         (staying.say("MGET sound sound-put") == "200 1").then_some(())
     });
 
-    [1, 2].into_iter().for_each(|at| doors.cluster.kill(at));
-    let is_leaderless =
-        |status: kv_core::node::Status| status.shards.iter().all(|it| it.leader.is_none());
-    wait::until("the end of all leaderships", || {
-        doors.cluster.status(0).is_some_and(is_leaderless).then_some(())
-    });
-    let (began, mut waiting) = (Instant::now(), put(doors.http[0], "answered"));
-    assert!(["UNKNOWN", "CLUSTERDOWN"].contains(&&*staying.say("INCR count")));
-    let mut answer = String::new();
-    waiting.read_to_string(&mut answer).unwrap();
-    // The limits without a leader are 4 s, and the others 10 s and 20 s.
-    assert!(answer.contains(" 50") && began.elapsed() < Duration::from_secs(8), "{answer}");
-
-    let leaving = [
+    lose_quorum(&mut cluster);
+    let leaving: [Connection; 4] = [
         &["INCR", "count"][..],
         &["LPOP", "jobs"],
         &["BLPOP", "jobs", "0"],
         &["MSET", "x", "1", "y", "1"],
     ]
     .map(|words| {
-        let mut connection = doors.connect(0);
+        let mut connection = cluster.redis(0);
         connection.send(&[words, &["INCR", "count"]]);
         connection
     });
-    drop((leaving, put(doors.http[0], "left")));
-    [1, 2].into_iter().for_each(|at| doors.restart(at));
-    doors.cluster.wait_until_ready();
-    // A command that still waited would be repeated within this time.
-    std::thread::sleep(Duration::from_secs(1));
+    drop((leaving, put(&cluster, "left")));
+    // Connections are accepted in order, so this one counts all that came before it.
+    let mut observer = cluster.redis(0);
+    wait::until("the node has seen them leave", || {
+        observer.say("INFO clients").contains("connected_clients:2\r").then_some(())
+    });
+    regain_quorum(&mut cluster);
     assert_eq!(
-        [staying.say("MGET count left answered x y"), staying.say("LLEN jobs")],
-        ["nil nil nil nil nil", "3"]
+        [staying.say("MGET count left x y"), staying.say("LLEN jobs")],
+        ["nil nil nil nil", "3"]
     );
 }

@@ -1,7 +1,9 @@
 //! The libraries of scripts give the values that they give in `redis-server`, and fail where they fail there.
 
 use kv_gate::Reply;
-use kv_tests::doors::{Doors, Redis};
+use kv_tests::cluster::Cluster;
+use kv_tests::redis::Redis;
+use kv_tests::wait;
 
 /// Returns all results of an expression as text, numbers with all their digits.
 const SHOW: &str = "
@@ -48,9 +50,10 @@ const TEXTS: [&str; 10] = [
 ];
 
 #[test]
+#[ignore = "needs redis-server"]
 fn libraries_of_scripts_give_the_values_of_redis() {
-    let doors = Doors::start(1);
-    let Some(redis) = Redis::start(&doors.cluster.path("redis.log")) else { return };
+    let cluster = Cluster::builder(1).frontends().start();
+    let redis = Redis::start(&cluster.path("redis.log"));
     let mut cases: Vec<String> = FORMS
         .split(['|', '\n'])
         .map(str::trim)
@@ -74,7 +77,7 @@ fn libraries_of_scripts_give_the_values_of_redis() {
         .map(|it| format!("{SHOW}({it})"))
         .chain(replies.map(|it| format!("return {it}")));
     let (mut connections, mut differences) =
-        ([redis.connect(), doors.connect(0)], Vec::<String>::new());
+        ([redis.connect(), cluster.redis(0)], Vec::<String>::new());
     for script in scripts {
         match connections.each_mut().map(|it| it.call(&["EVAL", &script, "0"])) {
             [Reply::Error(_), Reply::Error(_)] => {}
@@ -94,13 +97,13 @@ fn libraries_of_scripts_give_the_values_of_redis() {
 
 #[test]
 fn script_survives_extreme_arguments_and_its_keys_do_not_expire_within_it() {
-    let doors = Doors::start(1);
-    let mut connection = doors.connect(0);
+    let cluster = Cluster::builder(1).frontends().start();
+    let mut connection = cluster.redis(0);
     let mut eval = |script: &str| format!("{:?}", connection.call(&["EVAL", script, "0"]));
     assert!(eval("return {unpack({1,2,3},0,2147483647)}").contains("too many results to unpack"));
     assert!(eval("table.insert({}, -2147483647, 1)").contains("out of bounds"));
     let expiring = "redis.call('SET', 'a', 'here', 'PX', 1); for _ = 1, 50 do redis.call('INCR', 'b') end; \
                     return redis.call('GET', 'a')";
     assert!(eval(expiring).contains("here"));
-    assert_eq!(connection.say("GET a"), "nil");
+    wait::until("the key expires", || (connection.say("GET a") == "nil").then_some(()));
 }

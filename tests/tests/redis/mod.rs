@@ -16,3 +16,11 @@ mod random_picks;
 mod scripts;
 mod sharing;
 mod sizes;
+
+use kv_tests::cluster::Cluster;
+
+/// Three nodes whose commands wait for a leader as long as they can. On a busy machine, an election can outlast the
+/// default, and so can a wait for a lock that ends in a change of leader.
+fn patient_cluster() -> Cluster {
+    Cluster::builder(3).frontends().options(&["--leader-wait", "20"]).start()
+}

@@ -1,7 +1,8 @@
 //! Commands newer than Redis 7.0, introspection, and unusual commands in `MULTI`, compared with current servers.
 
 use kv_gate::Reply;
-use kv_tests::doors::{Connection, Doors, Redis, words};
+use kv_tests::cluster::Cluster;
+use kv_tests::redis::{Connection, Redis, words};
 use kv_tests::wait;
 
 use super::blocking::until_blocked;
@@ -23,13 +24,11 @@ fn next_words(client: &mut Connection) -> String {
 
 /// Expects the same replies from both servers, on a new connection for each conversation.
 fn compare(server: &str, conversations: &[&str]) {
-    let doors = Doors::start(1);
-    let Some(redis) = Redis::start_current(server, &doors.cluster.path("redis.log")) else {
-        return;
-    };
+    let cluster = Cluster::builder(1).frontends().start();
+    let redis = Redis::start_current(server, &cluster.path("redis.log"));
     for commands in conversations {
         assert_eq!(
-            run(&mut doors.connect(0), commands),
+            run(&mut cluster.redis(0), commands),
             run(&mut redis.connect(), commands),
             "{commands}"
         );
@@ -37,6 +36,7 @@ fn compare(server: &str, conversations: &[&str]) {
 }
 
 #[test]
+#[ignore = "needs .ci/servers"]
 fn conditional_writes_match_valkey() {
     compare(
         "valkey-server",
@@ -48,6 +48,7 @@ fn conditional_writes_match_valkey() {
 }
 
 #[test]
+#[ignore = "needs .ci/servers"]
 fn field_expiry_times_are_exact_and_survive_a_rename() {
     compare(
         "redis-server",
@@ -61,8 +62,8 @@ fn field_expiry_times_are_exact_and_survive_a_rename() {
 
 #[test]
 fn fields_expire_and_a_failed_write_changes_none() {
-    let doors = Doors::start(1);
-    let mut client: Connection = doors.connect(0);
+    let cluster = Cluster::builder(1).frontends().start();
+    let mut client: Connection = cluster.redis(0);
     let too_long: String = "x".repeat(70_000);
     let replies = run(
         &mut client,
@@ -76,12 +77,11 @@ fn fields_expire_and_a_failed_write_changes_none() {
 }
 
 #[test]
+#[ignore = "needs .ci/servers"]
 fn notifications_match_redis() {
-    let doors = Doors::start(1);
-    let Some(redis) = Redis::start_current("redis-server", &doors.cluster.path("redis.log")) else {
-        return;
-    };
-    let [ours, theirs] = [doors.redis[0], redis.port].map(|port| {
+    let cluster = Cluster::builder(1).frontends().start();
+    let redis = Redis::start_current("redis-server", &cluster.path("redis.log"));
+    let [ours, theirs] = [cluster.ports(0).redis, redis.port].map(|port| {
         let [mut writer, mut listener] = [port; 2].map(Connection::to);
         writer.say("CONFIG SET notify-keyspace-events KA");
         listener.say("SUBSCRIBE __keyspace@0__:k");
@@ -98,6 +98,7 @@ fn notifications_match_redis() {
 }
 
 #[test]
+#[ignore = "needs .ci/servers"]
 fn multi_runs_script_function_and_subscription_commands() {
     let digest = "e0e1f9fabfc9d4800c877a703b823ac0578ff8db";
     let library = |name: &str, function: &str| {
@@ -131,8 +132,8 @@ fn multi_runs_script_function_and_subscription_commands() {
 
 #[test]
 fn a_subscription_in_multi_takes_effect_only_if_exec_succeeds() {
-    let doors = Doors::start(1);
-    let mut client: Connection = doors.connect(0);
+    let cluster = Cluster::builder(1).frontends().start();
+    let mut client: Connection = cluster.redis(0);
     let replies = run(&mut client, "MULTI; HELLO 3; SUBSCRIBE a; PUBLISH a first; EXEC");
     assert!(words(&replies[4]).join(" ").ends_with("subscribe a 1 1"), "{replies:?}");
     assert_eq!(next_words(&mut client), "message a first");
@@ -144,17 +145,16 @@ fn a_subscription_in_multi_takes_effect_only_if_exec_succeeds() {
     wait::until("the subscriptions are restored", || {
         (client.say("PUBSUB NUMSUB a b") == "a 1 b 0").then_some(())
     });
-    doors.connect(0).say("PUBLISH a second");
+    cluster.redis(0).say("PUBLISH a second");
     assert_eq!(next_words(&mut client), "message a second");
 }
 
 #[test]
+#[ignore = "needs .ci/servers"]
 fn losing_a_stream_wakes_its_consumers_but_not_its_readers() {
-    let doors = Doors::start(1);
-    let Some(redis) = Redis::start_current("redis-server", &doors.cluster.path("redis.log")) else {
-        return;
-    };
-    for port in [redis.port, doors.redis[0]] {
+    let cluster = Cluster::builder(1).frontends().start();
+    let redis = Redis::start_current("redis-server", &cluster.path("redis.log"));
+    for port in [redis.port, cluster.ports(0).redis] {
         let [mut writer, mut reader, mut consumers @ ..] = [port; 4].map(Connection::to);
         reader.send(&[split("XREAD BLOCK 0 STREAMS s $")]);
         for (commands, error) in [
@@ -186,12 +186,11 @@ fn losing_a_stream_wakes_its_consumers_but_not_its_readers() {
 }
 
 #[test]
+#[ignore = "needs .ci/servers"]
 fn key_flags_match_redis() {
-    let doors = Doors::start(1);
-    let Some(redis) = Redis::start_current("redis-server", &doors.cluster.path("redis.log")) else {
-        return;
-    };
-    let (mut clients, mut grammar) = ([doors.connect(0), redis.connect()], Grammar::all(1));
+    let cluster = Cluster::builder(1).frontends().start();
+    let redis = Redis::start_current("redis-server", &cluster.path("redis.log"));
+    let (mut clients, mut grammar) = ([cluster.redis(0), redis.connect()], Grammar::all(1));
     for _ in 0..2_000 {
         let request: Vec<String> = [split("COMMAND GETKEYSANDFLAGS"), grammar.command()].concat();
         let [ours, theirs] = clients.each_mut().map(|client| words(&client.call(&request)));
@@ -210,8 +209,8 @@ fn key_flags_match_redis() {
 
 #[test]
 fn server_reports_durability_memory_and_local_addresses() {
-    let doors = Doors::start(3);
-    let [mut client, mut other] = [0; 2].map(|at| doors.connect(at));
+    let cluster = Cluster::builder(3).frontends().start();
+    let [mut client, mut other] = [0; 2].map(|at| cluster.redis(at));
     other.say("SET k 1");
     assert_eq!(other.say("WAITAOF 1 2 0"), "1 2");
     assert_eq!(other.say("WAITAOF 2 0 0"), "ERR");

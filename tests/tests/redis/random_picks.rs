@@ -1,7 +1,8 @@
 //! Random picks are uniform and independent, however their commands are batched.
 
 use kv_gate::Reply;
-use kv_tests::doors::{Connection, Doors, words};
+use kv_tests::cluster::Cluster;
+use kv_tests::redis::{Connection, words};
 
 /// A name for each number. Nearly all share a prefix, so that picking by a random name would be biased.
 fn name(number: usize) -> String {
@@ -63,8 +64,8 @@ fn fill(client: &mut Connection, command: &str, element: &str, size: usize) {
 
 #[test]
 fn members_and_fields() {
-    let doors = Doors::start(1);
-    let mut client: Connection = doors.connect(0);
+    let cluster = Cluster::builder(1).frontends().start();
+    let mut client: Connection = cluster.redis(0);
     for (pick, add, element, size) in [
         ("ZRANDMEMBER z", "ZADD z", "1 {}", 3),
         ("HRANDFIELD h", "HSET h", "{} 1", 3),
@@ -89,8 +90,8 @@ fn members_and_fields() {
 
 #[test]
 fn keys() {
-    let doors = Doors::start(1);
-    let mut client: Connection = doors.connect(0);
+    let cluster = Cluster::builder(1).frontends().start();
+    let mut client: Connection = cluster.redis(0);
     fill(&mut client, "MSET", "{} 1", 3);
     check_all_modes(&mut client, "RANDOMKEY", &format!("INCR {}", name(0)), 3);
     // These need more than one page of a listing.

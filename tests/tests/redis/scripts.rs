@@ -1,7 +1,8 @@
 //! Scripts are atomic whichever thread runs them, and stay within the node's memory.
 
 use kv_gate::Reply;
-use kv_tests::doors::{Connection, Doors, Redis, words};
+use kv_tests::cluster::Cluster;
+use kv_tests::redis::{Connection, Redis, words};
 
 /// Too slow for the frontend's thread.
 const SLOW: &str = "for i = 1, 1e6 do end";
@@ -31,57 +32,67 @@ fn load_counter(client: &mut Connection, name: &str, body: &str) {
     assert_eq!(client.ask(&["FUNCTION", "LOAD", &library]), [name]);
 }
 
-/// Runs a check against Redis, if that is installed, and against a node.
-fn on_both(check: fn(&dyn Fn() -> Connection)) {
-    let doors: Doors = Doors::start(1);
-    if let Some(redis) = Redis::start(&doors.cluster.path("redis.log")) {
+fn on_a_node(check: fn(&dyn Fn() -> Connection)) {
+    let cluster = Cluster::builder(1).frontends().start();
+    check(&|| cluster.redis(0));
+}
+
+/// The expectations of these checks are not ours alone.
+#[test]
+#[ignore = "needs redis-server"]
+fn redis_passes_the_same_checks() {
+    for check in [check_varying_order, check_deep_json, check_large_reads, check_frontend_limits] {
+        let directory = tempfile::tempdir().unwrap();
+        let redis = Redis::start(&directory.path().join("redis.log"));
         check(&|| redis.connect());
     }
-    check(&|| doors.connect(0));
 }
 
 #[test]
 fn a_slow_script_whose_order_varies_takes_effect_once() {
-    on_both(|connect| {
-        let mut client: Connection = connect();
-        // Each case has its own script, which is not yet known to be slow.
-        let transfer = |case: u8| {
-            let debits: String = format!("{ACCOUNTS} redis.call('decr', 'from' .. o.id) end");
-            format!("{debits} {SLOW} return redis.call('incrby', 'to', 20) -- {case}")
-        };
-        assert_eq!(client.ask(&["EVAL", &transfer(1), "0"]), ["20"]);
-        assert_eq!(
-            pipeline(&mut client, &[&["INCR", "n"], &["EVAL", &transfer(2), "1", "to"]]),
-            "1 40"
-        );
-        let multi: [&[&str]; 4] =
-            [&["MULTI"], &["INCR", "n"], &["EVAL", &transfer(3), "0"], &["EXEC"]];
-        assert_eq!(pipeline(&mut client, &multi), "OK QUEUED QUEUED 2 60");
-        let sum: String = format!(
-            "local n = 0 {ACCOUNTS} n = n + redis.call('get', 'from' .. o.id) end {SLOW} return n"
-        );
-        assert_eq!(client.ask(&["EVAL_RO", &sum, "0"]), ["-60"]);
-    });
+    on_a_node(check_varying_order);
+}
+
+fn check_varying_order(connect: &dyn Fn() -> Connection) {
+    let mut client: Connection = connect();
+    // Each case has its own script, which is not yet known to be slow.
+    let transfer = |case: u8| {
+        let debits: String = format!("{ACCOUNTS} redis.call('decr', 'from' .. o.id) end");
+        format!("{debits} {SLOW} return redis.call('incrby', 'to', 20) -- {case}")
+    };
+    assert_eq!(client.ask(&["EVAL", &transfer(1), "0"]), ["20"]);
+    assert_eq!(
+        pipeline(&mut client, &[&["INCR", "n"], &["EVAL", &transfer(2), "1", "to"]]),
+        "1 40"
+    );
+    let multi: [&[&str]; 4] = [&["MULTI"], &["INCR", "n"], &["EVAL", &transfer(3), "0"], &["EXEC"]];
+    assert_eq!(pipeline(&mut client, &multi), "OK QUEUED QUEUED 2 60");
+    let sum: String = format!(
+        "local n = 0 {ACCOUNTS} n = n + redis.call('get', 'from' .. o.id) end {SLOW} return n"
+    );
+    assert_eq!(client.ask(&["EVAL_RO", &sum, "0"]), ["-60"]);
 }
 
 #[test]
 fn deep_json_does_not_overflow_the_stack_of_any_thread() {
-    on_both(|connect| {
-        for start in ["", SLOW] {
-            let cyclic: String = format!("{start} local t = {{}} t.a = t return cjson.encode(t)");
-            assert!(eval(&mut connect(), &cyclic).contains("excessive nesting"));
-            let deep: String = format!(
-                "{start} return #cjson.encode(cjson.decode(('['):rep(990) .. 1 .. (']'):rep(990)))"
-            );
-            assert_eq!(eval(&mut connect(), &deep), "1981");
-        }
-    });
+    on_a_node(check_deep_json);
+}
+
+fn check_deep_json(connect: &dyn Fn() -> Connection) {
+    for start in ["", SLOW] {
+        let cyclic: String = format!("{start} local t = {{}} t.a = t return cjson.encode(t)");
+        assert!(eval(&mut connect(), &cyclic).contains("excessive nesting"));
+        let deep: String = format!(
+            "{start} return #cjson.encode(cjson.decode(('['):rep(990) .. 1 .. (']'):rep(990)))"
+        );
+        assert_eq!(eval(&mut connect(), &deep), "1981");
+    }
 }
 
 #[test]
 fn a_slow_script_publishes_once() {
-    let doors: Doors = Doors::start(1);
-    let (mut client, mut listener) = (doors.connect(0), doors.connect(0));
+    let cluster = Cluster::builder(1).frontends().start();
+    let (mut client, mut listener) = (cluster.redis(0), cluster.redis(0));
     listener.say("SUBSCRIBE news");
     for command in ["EVAL", "EVAL_RO"] {
         client.ask(&[command, &format!("redis.call('publish', 'news', '{command}') {SLOW}"), "0"]);
@@ -93,38 +104,41 @@ fn a_slow_script_publishes_once() {
 
 #[test]
 fn a_slow_script_reads_more_than_it_could_hold() {
-    on_both(|connect| {
-        let mut client: Connection = connect();
-        // The values differ, because Lua keeps only one copy of equal strings.
-        for key in 1..=80 {
-            client.say(&format!("SETRANGE {key} 499998 {key:02}"));
-        }
-        let sum: String = format!(
-            "local n = 0 for i = 1, 80 do n = n + #redis.call('get', i) end {SLOW} return n"
-        );
-        assert_eq!(eval(&mut client, &sum), "40000000");
-    });
+    on_a_node(check_large_reads);
+}
+
+fn check_large_reads(connect: &dyn Fn() -> Connection) {
+    let mut client: Connection = connect();
+    // The values differ, because Lua keeps only one copy of equal strings.
+    for key in 1..=80 {
+        client.say(&format!("SETRANGE {key} 499998 {key:02}"));
+    }
+    let sum: String =
+        format!("local n = 0 for i = 1, 80 do n = n + #redis.call('get', i) end {SLOW} return n");
+    assert_eq!(eval(&mut client, &sum), "40000000");
 }
 
 #[test]
 fn a_script_never_sees_the_limits_of_the_frontend_thread() {
-    on_both(|connect| {
-        for script in [
-            "return #cjson.decode('[' .. ('[],'):rep(29999) .. '[]]')",
-            "return #cmsgpack.unpack('\\220\\117\\48' .. ('\\144'):rep(30000))",
-            "return #loadstring('return {' .. ('function()end,'):rep(10000) .. '}')() * 3",
-            "local w, t = {('x'):rep(7000):byte(1, -1)}, {} for i = 1, 30 do \
-             t[i] = coroutine.wrap(function(...) coroutine.yield() end) t[i](unpack(w)) end return #t * 1000",
-        ] {
-            assert_eq!(eval(&mut connect(), script), "30000", "{script}");
-        }
-    });
+    on_a_node(check_frontend_limits);
+}
+
+fn check_frontend_limits(connect: &dyn Fn() -> Connection) {
+    for script in [
+        "return #cjson.decode('[' .. ('[],'):rep(29999) .. '[]]')",
+        "return #cmsgpack.unpack('\\220\\117\\48' .. ('\\144'):rep(30000))",
+        "return #loadstring('return {' .. ('function()end,'):rep(10000) .. '}')() * 3",
+        "local w, t = {('x'):rep(7000):byte(1, -1)}, {} for i = 1, 30 do \
+         t[i] = coroutine.wrap(function(...) coroutine.yield() end) t[i](unpack(w)) end return #t * 1000",
+    ] {
+        assert_eq!(eval(&mut connect(), script), "30000", "{script}");
+    }
 }
 
 #[test]
 fn a_rolled_back_attempt_leaves_no_trace_in_library_variables() {
-    let doors: Doors = Doors::start(1);
-    let mut client: Connection = doors.connect(0);
+    let cluster = Cluster::builder(1).frontends().start();
+    let mut client: Connection = cluster.redis(0);
     let mut counts: Vec<String> = Vec::new();
     // A transaction is aborted and retried if a key that it has read expires.
     let outlive: &str = "for i = 1, 1000 * redis.call('exists', 'brief') do \
@@ -154,8 +168,8 @@ fn a_rolled_back_attempt_leaves_no_trace_in_library_variables() {
 
 #[test]
 fn our_errors_roll_back_even_under_pcall() {
-    let doors: Doors = Doors::start(1);
-    let mut client: Connection = doors.connect(0);
+    let cluster = Cluster::builder(1).frontends().start();
+    let mut client: Connection = cluster.redis(0);
     let mut committed: Vec<(String, String)> = Vec::new();
     for (body, reason) in [
         (&*format!("{ACCOUNTS} redis.call('echo', o.id) end {REPLAY}"), "different commands"),
@@ -203,26 +217,23 @@ fn our_errors_roll_back_even_under_pcall() {
 
 #[test]
 fn scripts_stay_within_the_memory_of_the_smallest_node() {
-    let mut doors: Doors = Doors::prepare(1);
-    let mut command: std::process::Command = doors.command(0);
-    command.args(["--memory", "512MiB"]);
-    doors.cluster.start_with(0, command);
-    doors.cluster.wait_until_ready();
-    assert!(doors.cluster.kv(&["cluster", "upgrade"], "").status.success());
-    let status: String = format!("/proc/{}/status", doors.cluster.node(0).child().id());
-    let mut client: Connection = doors.connect(0);
+    let mut cluster = Cluster::builder(1).frontends().options(&["--memory", "512MiB"]).start();
+    let mut client: Connection = cluster.redis(0);
     for (body, expected) in [
         ("for i = 1, 10000 do redis.call('sismember', 'k', v) end", "done"),
         ("redis.call('set', 'k', v) for i = 1, 2000 do redis.call('get', 'k') end", "done"),
-        ("for i = 1, 1e5 do redis.call('exists', v:sub(1, 8000) .. i) end", "not enough memory"),
+        // With a round trip for each key, a busy machine would reach the time limit first.
+        (
+            "for i = 1, 1e5, 40 do local k = {} for j = 1, 40 do k[j] = v:sub(1, 8000) .. i + j end \
+             redis.call('exists', unpack(k)) end",
+            "not enough memory",
+        ),
         ("for i = 1, 1e5 do redis.call('publish', 'news', v) end", "not enough memory"),
     ] {
         let reply: String =
             eval(&mut client, &format!("local v = ('x'):rep(60000) {body} return 'done'"));
-        let status: String = std::fs::read_to_string(&status).unwrap();
-        let peak_kib: &str =
-            status.split("VmHWM:").nth(1).unwrap().split_whitespace().next().unwrap();
-        assert!(peak_kib.parse::<u64>().unwrap() < 512 * 1024, "{body}: {peak_kib} KiB");
+        let peak_kib = cluster.node(0).memory_kib("VmHWM");
+        assert!(peak_kib < 512 * 1024, "{body}: {peak_kib} KiB");
         assert!(reply.contains(expected), "{body}: {reply}");
     }
     // The results of a transaction's scripts add up.

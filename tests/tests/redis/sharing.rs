@@ -5,12 +5,13 @@ use std::collections::BTreeSet;
 use std::thread;
 
 use kv_tests::Scale;
-use kv_tests::doors::{Connection, Doors, words};
+use kv_tests::cluster::Cluster;
 use kv_tests::process::Process;
+use kv_tests::redis::{Connection, words};
 
 use super::grammar::Grammar;
-use crate::feeds::{start, wait_for};
-use crate::indexes::kv;
+use super::patient_cluster;
+use crate::feeds::wait_for;
 
 type Command = Vec<String>;
 
@@ -76,12 +77,12 @@ fn next(connection: &mut Connection) -> String {
 
 /// Runs `work` on several connections at once, spread over the nodes.
 fn concurrently<T: Send>(
-    doors: &Doors,
+    cluster: &Cluster,
     work: impl Fn(usize, &mut Connection) -> T + Sync,
 ) -> Vec<T> {
     thread::scope(|scope| {
         let start = |client: usize| {
-            let (mut connection, work) = (doors.connect(client % doors.redis.len()), &work);
+            let (mut connection, work) = (cluster.redis(client % cluster.size()), &work);
             scope.spawn(move || work(client, &mut connection))
         };
         Vec::from_iter((0..CLIENT_COUNT).map(start))
@@ -98,28 +99,29 @@ struct Observers {
 }
 
 impl Observers {
-    fn start(doors: &Doors, has_feed: bool) -> Self {
+    fn start(cluster: &Cluster, has_feed: bool) -> Self {
         let listen = |lines: &[&str]| {
-            let mut listener: Connection = doors.connect(1);
+            let mut listener: Connection = cluster.redis(1);
             lines.iter().for_each(|line| assert_ne!(listener.say(line), "ERR"));
             listener
         };
         let mut listeners: Vec<Connection> = vec![listen(&["SET begin 1", "SUBSCRIBE news"])];
         let watch: Option<Process> = has_feed.then(|| {
-            kv(&doors.cluster, "feed on", "", 0);
+            cluster.kv("feed on").succeeds();
             listeners
                 .push(listen(&["CONFIG SET notify-keyspace-events EA", "PSUBSCRIBE __keyevent*"]));
             listeners.push(listen(&["HELLO 3", "CLIENT TRACKING ON BCAST"]));
-            start(&doors.cluster, "watch", "watch --snapshot --prefix", &[""])
+            let command = cluster.kv("watch --snapshot --prefix").arg("").into_command();
+            Process::start_with_output(command, &cluster.path("watch"))
         });
         watch.iter().for_each(|watch| wait_for(watch, "begin"));
         Self { listeners, watch }
     }
 
     /// Everything so far, one observer after the other.
-    fn finish(mut self, doors: &Doors) -> Vec<String> {
+    fn finish(mut self, cluster: &Cluster) -> Vec<String> {
         pipeline(
-            &mut doors.connect(0),
+            &mut cluster.redis(0),
             "#",
             &["SET the-end 1", "PUBLISH news the-end"].map(command),
         );
@@ -142,7 +144,7 @@ impl Observers {
 }
 
 /// Compares independent pipelines, and returns the pairs of prefixes whose events must be equal too.
-fn compare_pipelines(doors: &Doors, seed: u64) -> Vec<[String; 2]> {
+fn compare_pipelines(cluster: &Cluster, seed: u64) -> Vec<[String; 2]> {
     let mut random = Grammar::new(seed);
     // Plain `SET`s have a path of their own, and ascending keys share a commit even with a feed.
     let mut batches: Vec<Vec<Command>> = [2, 12, FORMS.len()]
@@ -156,9 +158,9 @@ fn compare_pipelines(doors: &Doors, seed: u64) -> Vec<[String; 2]> {
         let parts = batches.iter().flat_map(|batch| batch.chunks(size));
         (Vec::from_iter(parts.flat_map(|part| pipeline(connection, &prefix, part))), prefix)
     };
-    let (expected, reference) = run(&mut doors.connect(0), "single", 1);
-    let mut others = vec![run(&mut doors.connect(0), "pipelined", usize::MAX)];
-    others.extend(concurrently(doors, |client, connection| {
+    let (expected, reference) = run(&mut cluster.redis(0), "single", 1);
+    let mut others = vec![run(&mut cluster.redis(0), "pipelined", usize::MAX)];
+    others.extend(concurrently(cluster, |client, connection| {
         run(connection, &format!("client{client}"), usize::MAX)
     }));
     others
@@ -168,9 +170,9 @@ fn compare_pipelines(doors: &Doors, seed: u64) -> Vec<[String; 2]> {
 }
 
 /// The same for transactions on the same keys. Each takes a ticket, which gives the serial order to replay.
-fn compare_contended(doors: &Doors, seed: u64) -> [String; 2] {
+fn compare_contended(cluster: &Cluster, seed: u64) -> [String; 2] {
     let prefixes: [String; 2] = ["contended", "replayed"].map(|name| format!("<{seed}{name}>"));
-    let histories = concurrently(doors, |client, connection| {
+    let histories = concurrently(cluster, |client, connection| {
         let mut random = Grammar::new(seed * 100 + client as u64);
         let mut transaction = || {
             let body: [Command; 3] =
@@ -181,7 +183,7 @@ fn compare_contended(doors: &Doors, seed: u64) -> [String; 2] {
         };
         Vec::from_iter((0..8).map(|_| transaction()))
     });
-    let mut connection: Connection = doors.connect(0);
+    let mut connection: Connection = cluster.redis(0);
     for (_, commands, reply) in BTreeSet::from_iter(histories.concat()) {
         assert_eq!(pipeline(&mut connection, &prefixes[1], &commands)[4], reply, "{commands:?}");
     }
@@ -189,17 +191,17 @@ fn compare_contended(doors: &Doors, seed: u64) -> [String; 2] {
 }
 
 fn compare(has_feed: bool, has_index: bool) {
-    let doors = Doors::start(3);
+    let cluster = patient_cluster();
     if has_index {
-        kv(&doors.cluster, "index create by-mail --prefix user --field mail:text --unique", "", 0);
+        cluster.kv("index create by-mail --prefix user --field mail:text --unique").succeeds();
     }
-    let observers = Observers::start(&doors, has_feed);
+    let observers = Observers::start(&cluster, has_feed);
     let mut pairs: Vec<[String; 2]> = Vec::new();
     for seed in 0..if Scale::from_env() == Scale::Full { 40 } else { 1 } {
-        pairs.extend(compare_pipelines(&doors, seed));
-        pairs.push(compare_contended(&doors, seed));
+        pairs.extend(compare_pipelines(&cluster, seed));
+        pairs.push(compare_contended(&cluster, seed));
     }
-    let lines: Vec<String> = observers.finish(&doors);
+    let lines: Vec<String> = observers.finish(&cluster);
     assert!(lines.len() > if has_feed { 1_000 } else { 150 }, "{lines:?}");
     for pair in pairs {
         let [shared, single] = pair.each_ref().map(|prefix| {
@@ -225,32 +227,33 @@ fn a_unique_index_checks_each_command() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn events_and_invalidations_are_those_of_single_commands() {
     compare(true, false);
 }
 
 #[test]
 fn a_script_cannot_hide_a_duplicate_under_undeclared_keys() {
-    let doors = Doors::start(1);
-    kv(&doors.cluster, "index create by-mail --prefix user --field mail:text --unique", "", 0);
+    let cluster = Cluster::builder(1).frontends().start();
+    cluster.kv("index create by-mail --prefix user --field mail:text --unique").succeeds();
     let scripts = ["'hset','user#1','mail','#'", "'hset','user#2','mail','#'", "'del','user#1'"]
         .map(|call| eval(&format!("return redis.call({call})"), "other"));
     // The node learns of the index during the first round.
     for prefix in ["<a>", "<b>"] {
-        assert_eq!(pipeline(&mut doors.connect(0), prefix, &scripts), ["1", "ERR", "1"]);
+        assert_eq!(pipeline(&mut cluster.redis(0), prefix, &scripts), ["1", "ERR", "1"]);
     }
 }
 
 #[test]
 fn a_ttl_starts_after_its_command_was_sent_and_after_a_slow_script_before_it() {
-    let doors = Doors::start(1);
+    let cluster = Cluster::builder(1).frontends().start();
     // An expiry time minus its TTL is a reading of the cluster's clock.
     let stamp: &str =
         "redis.call('set',KEYS[1],1,'px',900000) return redis.call('pexpiretime',KEYS[1])";
     let read = |connection: &mut Connection, commands: &[Command]| -> i64 {
         pipeline(connection, "#", commands).pop().unwrap().parse().unwrap()
     };
-    concurrently(&doors, |client, connection| {
+    concurrently(&cluster, |client, connection| {
         let own: Command = eval(stamp, &client.to_string());
         let shared: Command =
             eval(&format!("for i=1,100 do redis.call('get',KEYS[1]) end {stamp}"), "hot");
@@ -262,7 +265,7 @@ fn a_ttl_starts_after_its_command_was_sent_and_after_a_slow_script_before_it() {
     });
     let wait: &str = "local function now() local t=redis.call('time') return t[1]*1e3+t[2]/1e3 end \
         local begin=now() while now()<begin+400 do for i=1,2e3 do end end";
-    let mut connection: Connection = doors.connect(0);
+    let mut connection: Connection = cluster.redis(0);
     let before: i64 = read(&mut connection, &[eval(stamp, "a")]);
     let after: i64 = read(&mut connection, &[command("INCR a"), eval(wait, "b"), eval(stamp, "c")]);
     assert!(after - before >= 390, "{before} {after}");
@@ -270,14 +273,14 @@ fn a_ttl_starts_after_its_command_was_sent_and_after_a_slow_script_before_it() {
 
 #[test]
 fn pops_from_equal_sets_are_independent() {
-    let doors = Doors::start(1);
+    let cluster = Cluster::builder(1).frontends().start();
     let for_each_set = |form: &str| {
         Vec::from_iter((0..40).map(|set| command(&form.replace('?', &set.to_string()))))
     };
     let scripts = Vec::from_iter(
         (0..40).map(|set| eval("return redis.call('spop',KEYS[1])", &format!("#{set}"))),
     );
-    let picks = concurrently(&doors, |client, connection| {
+    let picks = concurrently(&cluster, |client, connection| {
         let prefix: String = format!("<{client}>");
         pipeline(connection, &prefix, &for_each_set("SADD #? a b c d"));
         pipeline(

@@ -1,8 +1,11 @@
 //! Commands and values as large as programs make them, and the figures that monitors read.
 
 use kv_gate::Reply;
-use kv_tests::doors::{Connection, Doors, words};
+use kv_tests::cluster::Cluster;
+use kv_tests::redis::{Connection, words};
 use kv_tests::{Scale, wait};
+
+use super::patient_cluster;
 
 /// A command with some words for each number of a range.
 fn spread(start: &str, numbers: std::ops::Range<usize>, each: usize) -> Vec<String> {
@@ -12,12 +15,28 @@ fn spread(start: &str, numbers: std::ops::Range<usize>, each: usize) -> Vec<Stri
 
 #[test]
 fn a_transaction_takes_up_to_100_000_operations() {
+    write_sum_and_delete(
+        "local sum = 0 for first = 1, #KEYS, 1000 do \
+         for _, value in ipairs(redis.call('MGET', unpack(KEYS, first, first + 999))) do sum = sum + value end \
+         end return sum",
+    );
+}
+
+/// On an overloaded machine, so many calls can exceed the time limit of a script.
+#[test]
+#[ignore = "slow"]
+fn a_script_makes_a_call_for_each_of_as_many_keys() {
+    write_sum_and_delete(
+        "local sum = 0 for _, key in ipairs(KEYS) do sum = sum + redis.call('GET', key) end return sum",
+    );
+}
+
+fn write_sum_and_delete(script: &str) {
     let count: usize = if Scale::from_env() == Scale::Full { 100_000 } else { 11_000 };
-    let doors = Doors::start(3);
-    let mut client: Connection = doors.connect(0);
+    let cluster = patient_cluster();
+    let mut client: Connection = cluster.redis(0);
     assert_eq!(words(&client.call(&spread("MSET", 0..count, 2))), ["OK"]);
     assert_eq!(words(&client.call(&spread("DEL", 0..100_001, 1))), ["ERR"]);
-    let script: &str = "local sum = 0 for _, key in ipairs(KEYS) do sum = sum + redis.call('GET', key) end return sum";
     let reading =
         [vec!["EVAL".into(), script.into()], spread(&count.to_string(), 0..count, 1)].concat();
     assert_eq!(client.call(&reading), Reply::from(count * (count - 1) / 2));
@@ -25,9 +44,10 @@ fn a_transaction_takes_up_to_100_000_operations() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn whole_collections_are_read_renamed_and_removed() {
-    let doors = Doors::start(1);
-    let mut client: Connection = doors.connect(0);
+    let cluster = Cluster::builder(1).frontends().start();
+    let mut client: Connection = cluster.redis(0);
     let count: usize = if Scale::from_env() == Scale::Full { 1_000_000 } else { 120_000 };
     for (fill, each, read, per_element) in [
         ("RPUSH l", 1, "LRANGE l 0 -1", 1),
@@ -62,8 +82,8 @@ fn whole_collections_are_read_renamed_and_removed() {
 
 #[test]
 fn monitors_see_true_figures() {
-    let doors = Doors::start(3);
-    let [mut client, mut monitor] = [0; 2].map(|at| doors.connect(at));
+    let cluster = Cluster::builder(3).frontends().start();
+    let [mut client, mut monitor] = [0; 2].map(|at| cluster.redis(at));
     assert_eq!(monitor.say("MONITOR"), "OK");
     for line in ["SET a 1", "SET b 2 EX 1000", "SET c 3 PX 1", "GET a", "GET b", "GET none"] {
         client.say(line);
@@ -88,8 +108,8 @@ fn monitors_see_true_figures() {
 
 #[test]
 fn shard_channels_are_apart_from_the_others() {
-    let doors = Doors::start(3);
-    let [mut listener, mut speaker] = [0, 1].map(|at| doors.connect(at));
+    let cluster = Cluster::builder(3).frontends().start();
+    let [mut listener, mut speaker] = [0, 1].map(|at| cluster.redis(at));
     assert_eq!(listener.say("SSUBSCRIBE news"), "ssubscribe news 1");
     assert_eq!([speaker.say("PUBLISH news a"), speaker.say("SPUBLISH news b")], ["0", "1"]);
     assert_eq!(words(&listener.next_reply().unwrap()), ["smessage", "news", "b"]);

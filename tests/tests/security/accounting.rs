@@ -8,12 +8,12 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use kv_client::access::{AccessChange, Right, UserLimits};
-use kv_tests::doors::{Connection, words};
+use kv_tests::redis::{Connection, words};
 use kv_tests::wait;
 use serde_json::Value;
 
 use super::matrix::requests;
-use super::{PLAIN_CLIENTS, Rig, http, manual, send_http, succeeded};
+use super::{PLAIN_CLIENTS, Secured as _, http, manual, secured, send_http};
 
 /// Every command of the table, with the least number of arguments.
 fn all_commands(connection: &mut Connection) -> Vec<Vec<String>> {
@@ -33,30 +33,30 @@ fn from_field(client: &TcpStream) -> String {
 
 #[test]
 fn every_command_and_route_is_rate_limited() {
-    let rig = Rig::start(1, PLAIN_CLIENTS);
-    let token: String = rig.add_user("ann", Some((Right::Admin, "*", "")));
-    rig.as_root("kv keyspace create db1");
-    let commands: Vec<Vec<String>> = all_commands(&mut rig.redis(&token));
-    rig.change(AccessChange::SetLimits(
+    let cluster = secured(1, PLAIN_CLIENTS);
+    let token: String = cluster.add_user("ann", Some((Right::Admin, "*", "")));
+    cluster.as_root("kv keyspace create db1");
+    let commands: Vec<Vec<String>> = all_commands(&mut cluster.redis_as(&token));
+    cluster.change(AccessChange::SetLimits(
         "ann".into(),
         UserLimits { bytes: Some(10), ..UserLimits::default() },
     ));
     // This uses up the allowance of hours.
-    assert_eq!(rig.redis(&token).ask(&["PUBLISH", "news", &"x".repeat(100_000)]), ["0"]);
+    assert_eq!(cluster.redis_as(&token).ask(&["PUBLISH", "news", &"x".repeat(100_000)]), ["0"]);
     let manual: String = manual();
     let exempt: &str = manual.lines().find(|line| line.contains("are not counted")).unwrap();
     for command in commands {
         let is_exempt: bool = exempt.contains(&format!("`{}`", command[0].to_uppercase()));
         assert_eq!(
-            words(&rig.redis(&token).call(&command)) == ["LIMITED"],
+            words(&cluster.redis_as(&token).call(&command)) == ["LIMITED"],
             !is_exempt,
             "{command:?}"
         );
     }
     for [kind, port, request] in requests() {
         let port: u16 = match port {
-            "http" => rig.doors.http[0],
-            "admin" => rig.doors.admin[0],
+            "http" => cluster.ports(0).http,
+            "admin" => cluster.ports(0).admin,
             _ => continue,
         };
         assert_eq!(
@@ -69,13 +69,13 @@ fn every_command_and_route_is_rate_limited() {
 
 #[test]
 fn a_limit_applies_within_a_pipeline_and_never_splits_a_transaction() {
-    let rig = Rig::start(1, PLAIN_CLIENTS);
-    let token: String = rig.add_user("ann", Some((Right::Write, "*", "")));
-    rig.change(AccessChange::SetLimits(
+    let cluster = secured(1, PLAIN_CLIENTS);
+    let token: String = cluster.add_user("ann", Some((Right::Write, "*", "")));
+    cluster.change(AccessChange::SetLimits(
         "ann".into(),
         UserLimits { requests: Some(2), ..UserLimits::default() },
     ));
-    let (mut ann, began) = (rig.redis(&token), Instant::now());
+    let (mut ann, began) = (cluster.redis_as(&token), Instant::now());
     ann.send(&[["EVAL", "return 1", "0"]; 200]);
     let passed: usize = (0..200).filter(|_| words(&ann.next_reply().unwrap()) == ["1"]).count();
     assert!((1..=2 * began.elapsed().as_secs() + 5).contains(&(passed as u64)), "{passed}");
@@ -92,10 +92,11 @@ fn a_limit_applies_within_a_pipeline_and_never_splits_a_transaction() {
 
 #[test]
 fn a_rate_limited_watch_aborts_its_transaction() {
-    let rig = Rig::start(1, PLAIN_CLIENTS);
-    let mut ann: Connection = rig.redis(&rig.add_user("ann", Some((Right::Write, "*", ""))));
+    let cluster = secured(1, PLAIN_CLIENTS);
+    let mut ann: Connection =
+        cluster.redis_as(&cluster.add_user("ann", Some((Right::Write, "*", ""))));
     let limit = |bytes: Option<u64>| {
-        rig.change(AccessChange::SetLimits(
+        cluster.change(AccessChange::SetLimits(
             "ann".into(),
             UserLimits { bytes, ..UserLimits::default() },
         ))
@@ -112,10 +113,10 @@ fn a_rate_limited_watch_aborts_its_transaction() {
 
 #[test]
 fn every_denial_is_audited_with_the_address_of_its_client() {
-    let rig = Rig::start(1, PLAIN_CLIENTS);
-    rig.as_root("kv feed on");
-    let token: String = rig.add_user("idle", None);
-    let log = || fs::read_to_string(rig.doors.cluster.data_dir(0).join("audit.log")).unwrap();
+    let cluster = secured(1, PLAIN_CLIENTS);
+    cluster.as_root("kv feed on");
+    let token: String = cluster.add_user("idle", None);
+    let log = || fs::read_to_string(cluster.data_dir(0).join("audit.log")).unwrap();
     let mut denied_count: u32 = 0;
     // `send` returns its connection if the request is denied.
     let mut check = |port: &str, request: &str, send: &dyn Fn() -> Option<TcpStream>| {
@@ -135,16 +136,16 @@ fn every_denial_is_audited_with_the_address_of_its_client() {
         assert_eq!([&record["port"], &record["user"]], [port, "idle"], "{request}");
         denied_count += 1;
     };
-    for command in all_commands(&mut rig.redis(&token)) {
+    for command in all_commands(&mut cluster.redis_as(&token)) {
         check("redis", &command[0], &|| {
-            let mut connection: Connection = rig.redis(&token);
+            let mut connection: Connection = cluster.redis_as(&token);
             (words(&connection.call(&command)) == ["NOPERM"]).then_some(connection.stream)
         });
     }
     for [_, _, request] in requests().filter(|[_, port, _]| *port == "http") {
         let request: String = request.replace("LEASE", "1-0000000000000001");
         check("http", &request, &|| {
-            let mut stream: TcpStream = send_http(rig.doors.http[0], &token, &request, "");
+            let mut stream: TcpStream = send_http(cluster.ports(0).http, &token, &request, "");
             let mut status = [0; 12];
             stream.read_exact(&mut status).unwrap();
             status.ends_with(b"403").then_some(stream)
@@ -155,9 +156,9 @@ fn every_denial_is_audited_with_the_address_of_its_client() {
 
 #[test]
 fn administrative_commands_are_audited_in_plain_words() {
-    let rig = Rig::start(1, PLAIN_CLIENTS);
-    let token: String = rig.add_user("chief", Some((Right::Admin, "*", "")));
-    rig.as_root("kv keyspace create db1");
+    let cluster = secured(1, PLAIN_CLIENTS);
+    let token: String = cluster.add_user("chief", Some((Right::Admin, "*", "")));
+    cluster.as_root("kv keyspace create db1");
     let listed = requests().filter(|[kind, port, line]| {
         [*kind, *port] == ["administration", "redis"] && !line.starts_with("ACL")
     });
@@ -177,10 +178,10 @@ fn administrative_commands_are_audited_in_plain_words() {
         .map(|[.., line]| line)
         .chain(others)
         .map(|line| (line, line.split(' ').next().unwrap()));
-    let cases: Vec<_> = plain.chain(nested).map(|case| (case, rig.redis(&token))).collect();
+    let cases: Vec<_> = plain.chain(nested).map(|case| (case, cluster.redis_as(&token))).collect();
     for ((lines, act), mut connection) in cases {
         lines.split(" ; ").for_each(|line| drop(connection.say(line)));
-        let record: Value = rig.audited("admin", &from_field(&connection.stream));
+        let record: Value = cluster.audited("admin", &from_field(&connection.stream));
         assert!(
             record["act"].as_str().unwrap().starts_with(act) && record["user"] == "chief",
             "{record}"
@@ -192,24 +193,22 @@ fn administrative_commands_are_audited_in_plain_words() {
         ("DROP TABLE t", "DROP TABLE default/t"),
     ] {
         assert_eq!(
-            http(rig.doors.http[0], &token, &format!(r#"POST /v1/sql {{"sql": "{sql}"}}"#), "").0,
+            http(cluster.ports(0).http, &token, &format!(r#"POST /v1/sql {{"sql": "{sql}"}}"#), "")
+                .0,
             200
         );
-        assert_eq!(rig.audited("admin", act)["port"], "http");
+        assert_eq!(cluster.audited("admin", act)["port"], "http");
     }
 }
 
 #[test]
 fn sighup_reopens_the_audit_log() {
-    let mut rig = Rig::start(1, &[]);
-    fs::rename(
-        rig.doors.cluster.data_dir(0).join("audit.log"),
-        rig.doors.cluster.data_dir(0).join("audit.old"),
-    )
-    .unwrap();
-    let process: u32 = rig.doors.cluster.node(0).child().id();
-    succeeded(&mut rig.script(&format!("kill -HUP {process}")));
-    rig.logged("SIGHUP");
-    rig.change(AccessChange::AddRole("later".into()));
-    rig.audited("admin", "add role later");
+    let mut cluster = secured(1, &[]);
+    fs::rename(cluster.data_dir(0).join("audit.log"), cluster.data_dir(0).join("audit.old"))
+        .unwrap();
+    let process: u32 = cluster.node(0).child().id();
+    cluster.shell(&format!("kill -HUP {process}")).succeeds();
+    cluster.logged("SIGHUP");
+    cluster.change(AccessChange::AddRole("later".into()));
+    cluster.audited("admin", "add role later");
 }

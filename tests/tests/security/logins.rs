@@ -1,172 +1,212 @@
-//! Guessed passwords, many logins, and handshakes that never end. Figures are printed, for `--nocapture`.
+//! Guessed passwords, many logins, and handshakes that never end.
 
-use std::io::{Read as _, Write as _};
+use std::collections::BTreeSet;
+use std::fs;
+use std::io::{ErrorKind, Read as _, Write as _, read_to_string};
 use std::net::TcpStream;
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering::Relaxed};
 use std::thread;
 use std::time::{Duration, Instant};
 
 use kv_client::access::{AccessChange, hash_password};
-use kv_client::blocking::Client;
-use kv_tests::doors::Connection;
-use kv_tests::wait;
+use kv_tests::cluster::Cluster;
+use kv_tests::redis::Connection;
+use kv_tests::{Scale, wait};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+use tokio::net::TcpSocket;
 
-use super::{PASSWORD, PLAIN_CLIENTS, Rig, shell, succeeded};
-use crate::observed::has;
+use super::{PASSWORD, PLAIN_CLIENTS, Secured as _, basic_credentials, secured};
 
-/// Does something while a client writes. No write may fail, and no leader may change.
-fn beside_puts(rig: &Rig, what: &str, act: impl FnOnce() + Send) {
-    // The leaders of a new cluster still move, until one node has them all.
-    let terms = || {
-        wait::until("leaders that are together", || {
-            let shards = rig.doors.cluster.status(0)?.shards;
-            let center = shards.first()?.leader?;
-            let are_together: bool = shards.iter().all(|it| it.leader == Some(center));
-            are_together.then(|| Vec::from_iter(shards.iter().map(|it| it.term)))
-        })
-    };
-    let (client, before, mut times): (Client, _, Vec<Duration>) = (rig.root(), terms(), Vec::new());
-    client.put("key", "value").unwrap();
-    thread::scope(|scope| {
-        let acting = scope.spawn(act);
-        while !acting.is_finished() || times.is_empty() {
-            let began = Instant::now();
-            client.put("key", "value").unwrap();
-            times.push(began.elapsed());
-        }
-    });
-    times.sort();
-    println!(
-        "{what}: {} puts, median {:?}, longest {:?}",
-        times.len(),
-        times[times.len() / 2],
-        times[times.len() - 1]
-    );
-    assert_eq!(terms(), before);
-}
+/// The least time that a wrong password takes. A busy machine can only make it longer.
+const TURN: Duration = Duration::from_millis(200);
 
 #[test]
-fn guessing_is_slow_tells_no_names_and_locks_no_program_out() {
-    let rig = Rig::start(1, PLAIN_CLIENTS);
-    let (running, mut connection) = (rig.root(), rig.redis(""));
-    running.put("key", "value").unwrap();
-    let mut times: [Vec<Duration>; 2] = Default::default();
-    for turn in 0..20 {
+fn a_wrong_password_is_slow_whether_or_not_the_user_exists() {
+    let cluster = secured(1, PLAIN_CLIENTS);
+    let mut connection = cluster.redis(0);
+    for (turn, user) in ["root", "nobody"].repeat(3).into_iter().enumerate() {
         let began = Instant::now();
-        assert_eq!(
-            connection.say(&format!("AUTH {} guess-{turn}", ["root", "nobody"][turn % 2])),
-            "WRONGPASS"
-        );
-        times[turn % 2].push(began.elapsed());
+        assert_eq!(connection.say(&format!("AUTH {user} guess-{turn}")), "WRONGPASS");
+        assert!(began.elapsed() >= TURN, "{user}");
     }
-    times.iter_mut().for_each(|it| it.sort());
-    println!(
-        "median of a wrong password: {:?} for a user, {:?} for none",
-        times[0][5], times[1][5]
-    );
-    assert!(times.iter().all(|it| it[0] >= Duration::from_millis(200)));
+    assert_eq!(cluster.audited("login_failed", "root")["port"], "redis");
+}
 
-    // This program has an address of its own, and connects anew for each request.
-    let curl: String = format!(
-        "curl -fsS --interface 127.0.0.2 -u root:{PASSWORD} 127.0.0.1:{}/v1/keys/key",
-        rig.doors.http[0]
-    );
-    let ask_anew = || has("curl").then(|| succeeded(&mut shell(&rig.path(""), &curl)));
-    ask_anew();
-    let (began, is_over) = (Instant::now(), AtomicBool::new(false));
-    let count: usize = thread::scope(|scope| {
-        let guess = |number: usize| {
-            let mut connection: Connection = rig.redis("");
-            let turns =
-                (0..).take_while(|_| !is_over.load(Relaxed) && began.elapsed() < wait::PATIENCE);
-            turns
-                .filter(|turn| {
-                    connection.say(&format!("AUTH root guess-{number}-{turn}")) == "WRONGPASS"
-                })
-                .count()
-        };
-        let guessers = Vec::from_iter((0..40).map(|number| scope.spawn(move || guess(number))));
-        while began.elapsed() < Duration::from_secs(4) {
-            running.put("key", "value").unwrap();
-            ask_anew();
-        }
-        is_over.store(true, Relaxed);
-        guessers.into_iter().map(|it| it.join().unwrap()).sum()
-    });
-    let rate: f64 = count as f64 / began.elapsed().as_secs_f64();
-    println!("40 connections made {rate:.2} guesses a second");
-    assert!(count > 0 && rate <= 5.0);
-    assert_eq!(rig.audited("login_failed", "root")["port"], "redis");
+/// Connects from another loopback address than all other clients have.
+fn connect_from_elsewhere(port: u16) -> TcpStream {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_io().build().unwrap();
+    let socket = TcpSocket::new_v4().unwrap();
+    socket.bind(([127, 0, 0, 2], 0).into()).unwrap();
+    let stream = runtime.block_on(socket.connect(([127, 0, 0, 1], port).into())).unwrap();
+    let stream = stream.into_std().unwrap();
+    stream.set_nonblocking(false).unwrap();
+    stream
 }
 
 #[test]
-fn two_hundred_logins_at_once_cause_no_election() {
-    let (rig, hash) = (Rig::start(3, PLAIN_CLIENTS), hash_password(PASSWORD).unwrap());
-    let for_all = |act: &(dyn Fn(usize) + Sync)| {
-        thread::scope(|scope| (0..200).for_each(|at| drop(scope.spawn(move || act(at)))))
+fn many_connections_guess_no_faster_than_one_and_lock_no_program_out() {
+    let cluster = secured(1, PLAIN_CLIENTS);
+    let running = cluster.root();
+    let request = format!(
+        "GET /v1/keys/key HTTP/1.0\r\nAuthorization: Basic {}\r\n\r\n",
+        basic_credentials()
+    );
+    let programs_work = || {
+        running.put("key", "value").unwrap();
+        // This one connects anew for each request.
+        let mut stream = connect_from_elsewhere(cluster.ports(0).http);
+        stream.write_all(request.as_bytes()).unwrap();
+        let answer = read_to_string(stream).unwrap();
+        assert!(answer.contains(" 200 "), "{answer}");
     };
-    for_all(&|at| rig.change(AccessChange::AddUser(format!("user{at}"), Vec::new(), Some(hash))));
-    beside_puts(&rig, "nothing else", || thread::sleep(Duration::from_secs(1)));
-    beside_puts(&rig, "200 logins", || {
-        for_all(&|at| {
-            let mut connection: Connection = rig.redis("");
-            // A node refuses those who would wait for more than some seconds.
-            while let reply = connection.say(&format!("AUTH user{at} {PASSWORD}"))
-                && reply != "OK"
-            {
-                assert_eq!(reply, "LIMITED");
-                thread::sleep(Duration::from_secs(1));
-            }
+    programs_work();
+    let (began, is_over, guess_count) = (Instant::now(), AtomicBool::new(false), AtomicU32::new(0));
+    let guess = |number: usize| {
+        let mut connection = cluster.redis(0);
+        // The deadline ends the thread after a failure.
+        for turn in (0..).take_while(|_| !is_over.load(Relaxed) && began.elapsed() < wait::PATIENCE)
+        {
+            let reply = connection.say(&format!("AUTH root guess-{number}-{turn}"));
+            guess_count.fetch_add((reply == "WRONGPASS").into(), Relaxed);
+        }
+    };
+    thread::scope(|scope| {
+        (0..40).for_each(|number| drop(scope.spawn(move || guess(number))));
+        wait::until("several guesses", || {
+            programs_work();
+            (guess_count.load(Relaxed) >= 5).then_some(())
         });
+        is_over.store(true, Relaxed);
     });
+    assert!(began.elapsed() >= TURN * guess_count.load(Relaxed), "{guess_count:?} guesses");
+}
+
+/// The CPU time of a process or thread in clock ticks, by its directory in `/proc`.
+fn cpu_ticks(directory: &Path) -> u64 {
+    let stat = fs::read_to_string(directory.join("stat")).unwrap();
+    let fields = stat.rsplit_once(") ").unwrap().1.split(' ');
+    fields.skip(11).take(2).map(|ticks| ticks.parse::<u64>().unwrap()).sum()
+}
+
+/// Hashes on the thread of the core would delay heartbeats and cause elections, and hashes in parallel would take all
+/// processors and 19 MiB each.
+#[test]
+fn many_logins_are_hashed_one_at_a_time_and_off_the_threads_that_serve() {
+    let count = if Scale::from_env() == Scale::Full { 200 } else { 30 };
+    let (mut cluster, hash) = (secured(1, PLAIN_CLIENTS), hash_password(PASSWORD).unwrap());
+    for at in 0..count {
+        cluster.change(AccessChange::AddUser(format!("user{at}"), Vec::new(), Some(hash)));
+    }
+    let root = cluster.root();
+    root.put("key", "value").unwrap();
+    let id = cluster.node(0).child().id();
+    let process = PathBuf::from(format!("/proc/{id}"));
+    let mut threads = fs::read_dir(process.join("task")).unwrap().map(|task| task.unwrap().path());
+    let is_frontend =
+        |task: &PathBuf| fs::read(task.join("comm")).is_ok_and(|name| name == b"frontends\n");
+    let (core, frontends) =
+        (process.join(format!("task/{id}")), threads.find(is_frontend).unwrap());
+    let ticks = || [cpu_ticks(&core) + cpu_ticks(&frontends), cpu_ticks(&process)];
+    let (ticks_before, peak_before_kib) = (ticks(), cluster.node(0).memory_kib("VmHWM"));
+
+    let log_in = |at: usize| {
+        let mut connection = cluster.redis(0);
+        // A node refuses those who would wait for more than some seconds.
+        wait::until("a login", || {
+            let reply = connection.say(&format!("AUTH user{at} {PASSWORD}"));
+            assert!(reply == "OK" || reply == "LIMITED", "{reply}");
+            (reply == "OK").then_some(())
+        });
+        root.put("key", "value").unwrap();
+    };
+    thread::scope(|scope| (0..count).for_each(|at| drop(scope.spawn(move || log_in(at)))));
+
+    let [serving, all] = [0, 1].map(|at| ticks()[at] - ticks_before[at]);
+    assert!(2 * serving < all, "{serving} of {all} ticks");
+    let grown_kib = cluster.node(0).memory_kib("VmHWM") - peak_before_kib;
+    assert!(grown_kib < 8 * 19 * 1_024, "{grown_kib} KiB");
+}
+
+/// The ports of the first node.
+fn all_ports(cluster: &Cluster) -> [u16; 4] {
+    let ports = cluster.ports(0);
+    [ports.native, ports.redis, ports.http, ports.admin]
+}
+
+/// Opens connections that never finish their handshakes. Half of them send the beginning of a record.
+fn stall(port: u16, count: usize) -> Vec<TcpStream> {
+    let open = |at: usize| {
+        let mut stream = TcpStream::connect(("127.0.0.1", port)).unwrap();
+        _ = stream.write_all(&[0x16, 3, 1, 2, 0, 1][..at % 2 * 6]);
+        stream
+    };
+    (0..count).map(open).collect()
+}
+
+fn wait_until_closed(mut stream: TcpStream) {
+    stream.set_read_timeout(Some(wait::PATIENCE)).unwrap();
+    let end = stream.read_to_end(&mut Vec::new());
+    assert!(!end.is_err_and(|it| it.kind() == ErrorKind::WouldBlock), "{stream:?} stays open");
 }
 
 #[test]
+fn unfinished_handshakes_are_closed_on_every_port() {
+    let cluster = secured(1, &[]);
+    let stalled = all_ports(&cluster).map(|port| stall(port, 20));
+    cluster.root().put("key", "value").unwrap();
+    stalled.into_iter().flatten().for_each(wait_until_closed);
+}
+
+/// The established connections of a process to a port, by the inodes of their sockets.
+fn connections_to(port: u16, process: u32) -> BTreeSet<String> {
+    let files = fs::read_dir(format!("/proc/{process}/fd")).unwrap();
+    let own: BTreeSet<PathBuf> =
+        files.filter_map(|file| fs::read_link(file.ok()?.path()).ok()).collect();
+    let table = fs::read_to_string("/proc/net/tcp").unwrap();
+    let rows = table.lines().map(|row| Vec::from_iter(row.split_whitespace()));
+    let established =
+        rows.filter(|row| row[2].ends_with(&format!(":{port:04X}")) && row[3] == "01");
+    established
+        .map(|row| format!("socket:[{}]", row[9]))
+        .filter(|it| own.contains(Path::new(it)))
+        .collect()
+}
+
+#[test]
+#[ignore = "needs curl"]
 fn two_thousand_unfinished_handshakes_are_closed_and_harm_nobody() {
     let files: Rlimit = getrlimit(Resource::Nofile);
     setrlimit(Resource::Nofile, Rlimit { current: files.maximum, ..files }).unwrap();
-    let rig = Rig::start(3, &[]);
-    let (doors, curl) = (
-        &rig.doors,
-        format!("curl -fsS --cacert certs/ca.crt -u root:{PASSWORD} https://localhost"),
-    );
-    let others =
-        [doors.redis[0], doors.http[0], doors.admin[0]].map(|port| format!("127.0.0.1:{port}"));
-    beside_puts(&rig, "nothing else", || thread::sleep(Duration::from_secs(1)));
-    for address in [doors.cluster.address(0)].into_iter().chain(others) {
-        beside_puts(&rig, "2,000 handshakes", || {
-            let stall = |at: usize| {
-                let mut stream = TcpStream::connect(&address).unwrap();
-                // Half of them send the beginning of a record.
-                _ = stream.write_all(&[0x16, 3, 1, 2, 0, 1][..at % 2 * 6]);
-                stream
-            };
-            let stalled: Vec<TcpStream> = (0..2_000).map(stall).collect();
-            rig.root().status(&doors.cluster.address(0)).unwrap();
-            let script: String =
-                format!("{curl}:{}/v1/keys/key; {curl}:{}/status", doors.http[0], doors.admin[0]);
-            has("curl").then(|| succeeded(&mut shell(&rig.path(""), &script)));
-            for mut stream in stalled {
-                stream.set_read_timeout(Some(wait::PATIENCE)).unwrap();
-                let end = stream.read_to_end(&mut Vec::new());
-                assert!(
-                    !end.is_err_and(|it| it.kind() == std::io::ErrorKind::WouldBlock),
-                    "{address} keeps it"
-                );
-            }
+    let mut cluster = secured(3, &[]);
+    let (running, ports, peer) = (cluster.root(), cluster.ports(0), cluster.node(1).child().id());
+    running.put("key", "value").unwrap();
+    let links = connections_to(ports.native, peer);
+    assert!(!links.is_empty());
+    let curl = format!("curl -fsS --cacert certs/ca.crt -u root:{PASSWORD} https://localhost");
+    for port in all_ports(&cluster) {
+        let stalled = stall(port, 2_000);
+        running.put("key", "value").unwrap();
+        cluster.root().status(&cluster.address(0)).unwrap();
+        cluster
+            .shell(&format!("{curl}:{}/v1/keys/key; {curl}:{}/status", ports.http, ports.admin))
+            .succeeds();
+        stalled.into_iter().for_each(wait_until_closed);
+        // The table of the kernel can miss a row while it changes.
+        wait::until("the peer has kept its links, whose loss would cause an election", || {
+            connections_to(ports.native, peer).is_superset(&links).then_some(())
         });
     }
 }
 
 #[test]
 fn clients_that_retry_an_old_password_do_not_lock_out_the_new_one() {
-    let rig = Rig::start(1, PLAIN_CLIENTS);
-    let mut stale: Vec<Connection> = (0..40).map(|_| rig.redis("")).collect();
-    assert_eq!(rig.redis("").say("AUTH root old-password"), "WRONGPASS");
+    let cluster = secured(1, PLAIN_CLIENTS);
+    let mut stale: Vec<Connection> = (0..40).map(|_| cluster.redis_as("")).collect();
+    assert_eq!(cluster.redis_as("").say("AUTH root old-password"), "WRONGPASS");
     stale.iter_mut().for_each(|connection| connection.send(&[["AUTH", "root", "old-password"]]));
-    assert_eq!(rig.redis("").ask(&["AUTH", "root", PASSWORD]), ["OK"]);
+    assert_eq!(cluster.redis_as("").ask(&["AUTH", "root", PASSWORD]), ["OK"]);
     for connection in &mut stale {
-        assert_eq!(kv_tests::doors::words(&connection.next_reply().unwrap()), ["WRONGPASS"]);
+        assert_eq!(kv_tests::redis::words(&connection.next_reply().unwrap()), ["WRONGPASS"]);
     }
 }

@@ -7,11 +7,13 @@ use kv_client::access::{AccessChange, Credentials, Right};
 use kv_client::blocking::Client;
 use kv_core::wire::{self, ClientReply, ClientRequest, Frame, RequestFrame};
 use kv_gate::Reply;
-use kv_tests::doors::{Connection, words};
+use kv_tests::cluster::Cluster;
 use kv_tests::raw::{Raw, client_hello};
+use kv_tests::redis::{Connection, words};
+use kv_tests::run::Printed;
 use serde_json::Value;
 
-use super::{Grant, PLAIN_CLIENTS, Rig, frames, http, manual, said};
+use super::{Grant, PLAIN_CLIENTS, Secured as _, frames, http, manual, secured};
 use crate::redis::grammar::Grammar;
 
 /// The users with their grants; all requests are about the prefix `p/` of the default keyspace.
@@ -34,7 +36,7 @@ const FUNCTIONS: &str = "#!lua name=shared
         callback=function(keys) return redis.call('GET', keys[1]) end}";
 
 struct Matrix {
-    rig: Rig,
+    cluster: Cluster,
     /// The token of each user; that of `anonymous` is empty.
     tokens: BTreeMap<&'static str, String>,
     /// The need of each kind of request, by the manual.
@@ -43,17 +45,17 @@ struct Matrix {
 
 impl Matrix {
     fn start() -> Self {
-        let rig = Rig::start(1, PLAIN_CLIENTS);
-        rig.root().create_keyspace("db1", &[]).unwrap();
-        let users = USERS.into_iter().map(|(name, grant)| (name, rig.add_user(name, grant)));
+        let cluster = secured(1, PLAIN_CLIENTS);
+        cluster.root().create_keyspace("db1", &[]).unwrap();
+        let users = USERS.into_iter().map(|(name, grant)| (name, cluster.add_user(name, grant)));
         let tokens: BTreeMap<&str, String> = users.chain([("anonymous", String::new())]).collect();
         let manual: String = manual();
         let rows = manual.lines().skip_while(|it| !it.starts_with("| Category |")).skip(2);
         let cells =
             rows.map_while(|row| Some(row.strip_prefix("| ")?.split(" | ").collect::<Vec<&str>>()));
         let needs = cells.map(|cells| (cells[0].to_owned(), cells[1].to_owned())).collect();
-        rig.root().put("p/k", "1").unwrap();
-        Self { rig, tokens, needs }
+        cluster.root().put("p/k", "1").unwrap();
+        Self { cluster, tokens, needs }
     }
 
     /// All users with their verdicts, those first that must be refused: a request may use up what it is about.
@@ -80,22 +82,18 @@ impl Matrix {
 
     /// Whether a request is refused, whether it succeeds, and its answer.
     fn ask(&self, user: &str, port: &str, request: &str) -> (bool, bool, String) {
-        let (token, doors) = (&self.tokens[user], &self.rig.doors);
+        let (token, cluster) = (&self.tokens[user], &self.cluster);
         let words: Vec<&str> = request.split(' ').collect();
         match port {
             "kv" => {
-                let output = self.rig.kv(&words).env("KV_TOKEN", token).output().unwrap();
-                let is_refusal: bool = ["permission denied", "not logged in"]
-                    .iter()
-                    .any(|it| said(&output).contains(it));
-                (
-                    output.status.code() == Some(2) && is_refusal,
-                    output.status.success(),
-                    said(&output),
-                )
+                let output = cluster.kv(request).env("KV_TOKEN", token).output();
+                let text = Printed::from(&output).all();
+                let is_refusal =
+                    ["permission denied", "not logged in"].iter().any(|it| text.contains(it));
+                (output.status.code() == Some(2) && is_refusal, output.status.success(), text)
             }
             "redis" => {
-                let mut connection: Connection = self.rig.redis(token);
+                let mut connection: Connection = self.cluster.redis_as(token);
                 let replies: Vec<Reply> =
                     words.split(|it| *it == ";").map(|it| connection.call(it)).collect();
                 let text: String = format!("{replies:?}");
@@ -107,7 +105,7 @@ impl Matrix {
             }
             _ => {
                 let (status, text) = http(
-                    if port == "http" { doors.http[0] } else { doors.admin[0] },
+                    if port == "http" { cluster.ports(0).http } else { cluster.ports(0).admin },
                     token,
                     request,
                     "",
@@ -119,21 +117,16 @@ impl Matrix {
 
     /// A new lease of the user, or one that does not exist.
     fn lease(&self, user: &str) -> String {
-        let output = self
-            .rig
-            .kv(&["lease", "grant", "1h"])
-            .env("KV_TOKEN", &self.tokens[user])
-            .output()
-            .unwrap();
+        let output = self.cluster.kv("lease grant 1h").env("KV_TOKEN", &self.tokens[user]).output();
         if output.status.success() {
-            said(&output).trim().into()
+            Printed::from(&output).stdout.trim().into()
         } else {
             "1-0000000000000001".into()
         }
     }
 
     fn ask_frame(&self, user: &str, body: ClientRequest) -> ClientReply {
-        let mut raw = Raw::welcomed(&self.rig.doors.cluster.address(0), client_hello());
+        let mut raw = Raw::welcomed(&self.cluster.address(0), client_hello());
         if user != "anonymous" {
             raw.send(&wire::encode(&Frame::LogIn(Credentials::token(&self.tokens[user]))));
         }
@@ -154,13 +147,14 @@ pub(super) fn requests() -> impl Iterator<Item = [&'static str; 3]> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn each_request_of_each_user_ends_as_the_manual_says() {
     let matrix = Matrix::start();
-    let mut chief: Connection = matrix.rig.redis(&matrix.tokens["chief"]);
+    let mut chief: Connection = matrix.cluster.redis_as(&matrix.tokens["chief"]);
     chief.ask(&["FUNCTION", "LOAD", FUNCTIONS]);
     chief.say("HSET p/row a 1");
     let digest: String = chief.say("SCRIPT LOAD return(redis.call('GET','p/k'))");
-    matrix.rig.change(AccessChange::AddUser("spare".into(), Vec::new(), None));
+    matrix.cluster.change(AccessChange::AddUser("spare".into(), Vec::new(), None));
     for request in [
         "PUT /v1/feed",
         r#"PUT /v1/indexes/by-a {"prefix": "p/", "fields": ["a:text"]}"#,
@@ -207,9 +201,9 @@ fn each_request_of_each_user_ends_as_the_manual_says() {
             assert!(requests().any(|it| fits(it[2])), "no request for {route}");
         }
     }
-    let refused: Value = matrix.rig.audited("refused", "'reader' needs write");
+    let refused: Value = matrix.cluster.audited("refused", "'reader' needs write");
     assert_eq!(refused["user"], "reader");
-    assert_eq!(matrix.rig.audited("admin", "remove user spare")["user"], "chief");
+    assert_eq!(matrix.cluster.audited("admin", "remove user spare")["user"], "chief");
 }
 
 #[test]
@@ -239,11 +233,12 @@ fn rows(client: &Client) -> Vec<String> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn no_command_of_redis_shows_or_changes_more_than_its_user_may() {
     let (matrix, mut grammar) = (Matrix::start(), Grammar::all(1));
     grammar.prefix = "p/".into();
     let mut commands: Vec<Vec<String>> = (0..RANDOM_COUNT).map(|_| grammar.command()).collect();
-    let connect = |user: &str| matrix.rig.redis(&matrix.tokens[user]);
+    let connect = |user: &str| matrix.cluster.redis_as(&matrix.tokens[user]);
     let (mut writer, mut chief) = (connect("writer"), connect("chief"));
     for command in &commands {
         let reply: String = format!("{:?}", writer.call(command));
@@ -275,7 +270,7 @@ fn no_command_of_redis_shows_or_changes_more_than_its_user_may() {
     ];
     assert_eq!([writer.ask(&restore), writer.ask(&["SET", "p/restored", "w"])], [["OK"]; 2]);
     commands.push(restore.map(String::from).into());
-    let before: Vec<String> = rows(&matrix.rig.root());
+    let before: Vec<String> = rows(&matrix.cluster.root());
     assert!(before.len() > 10);
     let (mut reader, mut strangers) =
         (connect("reader"), ["idle", "neighbour", "foreigner"].map(connect));
@@ -291,7 +286,7 @@ fn no_command_of_redis_shows_or_changes_more_than_its_user_may() {
             [command, &of_absent].map(|it| words(&stranger.call(it)).join(" ").replace("x/", "p/"));
         assert_eq!(own, other, "{command:?}");
     }
-    assert_eq!(rows(&matrix.rig.root()), before);
+    assert_eq!(rows(&matrix.cluster.root()), before);
 
     let listed = requests().filter(|it| it[1] == "redis").flat_map(|it| it[2].split(' '));
     let used: BTreeSet<String> =

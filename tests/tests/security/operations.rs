@@ -7,18 +7,20 @@ use std::thread;
 
 use kv_client::access::{AccessChange, Credentials, Options, Right, TlsFiles};
 use kv_client::blocking::Client;
+use kv_tests::cluster::Cluster;
 use kv_tests::hosts::Hosts;
 use kv_tests::process::Process;
-use kv_tests::wait;
+use kv_tests::run::{Printed, Run};
+use kv_tests::{build, wait};
 
-use super::{PASSWORD, Rig, fails, http, manual, said, shell, succeeded, with_tls};
+use super::{
+    PASSWORD, Secured as _, fails, http, manual, secured, times_out, tls_options, with_tls,
+};
 
 #[test]
+#[ignore = "needs root, ip and nft"]
 fn six_commands_of_the_manual_make_a_cluster_with_a_user() {
-    let (Some(hosts), dir, manual) = (Hosts::start(4), tempfile::tempdir().unwrap(), manual())
-    else {
-        return;
-    };
+    let (hosts, dir, manual) = (Hosts::start(4), tempfile::tempdir().unwrap(), manual());
     let places: BTreeMap<&str, usize> =
         [("host1", 0), ("host2", 1), ("host3", 2), ("admin", 3)].into();
     let home = |host: usize| dir.path().join(hosts.address(host));
@@ -26,9 +28,8 @@ fn six_commands_of_the_manual_make_a_cluster_with_a_user() {
     let on = |host: usize, line: &str| {
         // The hosts have no ssh.
         let script: String = format!("scp() {{ cp -r $2 ../${{3/:/\\/}}; }}\n{line}");
-        let mut command = hosts.command(host, &shell(&home(host), &script));
-        command.current_dir(home(host)).env("KV_PASSWORD", PASSWORD);
-        command
+        let run = Run::new(hosts.command(host, &build::shell(&script))).current_dir(home(host));
+        run.env("XDG_CONFIG_HOME", home(host)).env("KV_PASSWORD", PASSWORD)
     };
     let block = |name: &str| manual.split(name).nth(1).unwrap().split("```").next().unwrap();
     let (mut nodes, lines): (Vec<Process>, Vec<&str>) =
@@ -36,33 +37,31 @@ fn six_commands_of_the_manual_make_a_cluster_with_a_user() {
     assert_eq!(lines.len(), 6);
     for (place, line) in lines.iter().map(|it| it.split_once("$ ").unwrap()) {
         match places[place] {
-            3 => drop(succeeded(&mut on(3, &format!("{{ {line}; }} <<<$KV_PASSWORD")))),
-            host => nodes
-                .push(Process::start(on(host, &format!("exec {line}")), &home(host).join("log"))),
+            3 => drop(on(3, &format!("{{ {line}; }} <<<$KV_PASSWORD")).succeeds()),
+            host => nodes.push(Process::start(
+                on(host, &format!("exec {line}")).into_command(),
+                &home(host).join("log"),
+            )),
         }
     }
     let further = block("```sh\n").lines().map(|line| format!("{line} <<<$KV_PASSWORD\n"));
-    succeeded(&mut on(3, &further.collect::<String>()));
+    on(3, &further.collect::<String>()).succeeds();
     assert_eq!(
-        succeeded(&mut on(
-            3,
-            "kv put order/1 tea --user ann >/dev/null; kv get order/1; kv whoami"
-        )),
+        on(3, "kv put order/1 tea --user ann >/dev/null; kv get order/1; kv whoami")
+            .succeeds()
+            .all(),
         "tea\nroot\n"
     );
-    fails(&mut on(3, "kv put other tea --user ann"), "needs write access to 'other'");
-    succeeded(&mut on(3, "cp kv/default.toml kv/copy.toml; kv logout"));
-    fails(&mut on(3, "kv get order/1 --profile copy"), "wrong");
-    fails(
-        &mut on(3, "kv get order/1 --tls-ca certs/ca.crt --endpoints 10.0.0.2:7101"),
-        "not logged in",
-    );
+    fails(on(3, "kv put other tea --user ann"), "needs write access to 'other'");
+    on(3, "cp kv/default.toml kv/copy.toml; kv logout").succeeds();
+    fails(on(3, "kv get order/1 --profile copy"), "wrong");
+    fails(on(3, "kv get order/1 --tls-ca certs/ca.crt --endpoints 10.0.0.2:7101"), "not logged in");
 
     let lost: &str = manual.lines().find(|it| it.starts_with("kv user password root")).unwrap();
-    succeeded(&mut on(1, &format!("{lost} <<<another-password")));
+    on(1, &format!("{lost} <<<another-password")).succeeds();
     let get: &str = "kv get order/1 --user root --tls-ca certs/ca.crt --endpoints 10.0.0.3:7101";
-    fails(&mut on(3, get), "wrong");
-    succeeded(&mut on(3, &format!("KV_PASSWORD=another-password {get}")));
+    fails(on(3, get), "wrong");
+    on(3, &format!("KV_PASSWORD=another-password {get}")).succeeds();
 }
 
 /// Takes steps while four threads write and read, none of whose requests may fail. `steps` gets the means to wait for
@@ -94,20 +93,24 @@ fn under_load(
 
 #[test]
 fn certificates_and_their_authority_are_replaced_under_load() {
-    let mut rig = Rig::prepare(3);
-    let home = rig.path("");
-    let run = |script: &str| succeeded(&mut shell(&home, script));
+    let mut cluster = with_tls(3, &[]).prepare();
+    let home = cluster.path("");
+
     // As in Kubernetes, the files are links through a link that is swapped.
-    run("mv certs/node first; mkdir certs/node; ln -s ../../first certs/node/..data
+    cluster
+        .shell(
+            "mv certs/node first; mkdir certs/node; ln -s ../../first certs/node/..data
         for file in ca.crt tls.crt tls.key; do ln -s ..data/$file certs/node; done
         kv-node tls init node --days 7 --dir new; cat new/ca.crt >>certs/ca.crt
-        cp -r first both; cp -r new/node renewed; cp certs/ca.crt both; cp certs/ca.crt renewed");
-    (0..3).for_each(|at| rig.doors.cluster.start_with(at, rig.command(at, &[])));
-    rig.close();
-    let (token, running) = (rig.add_user("ann", Some((Right::Write, "*", ""))), rig.root());
+        cp -r first both; cp -r new/node renewed; cp certs/ca.crt both; cp certs/ca.crt renewed",
+        )
+        .succeeds();
+    (0..3).for_each(|at| cluster.restart(at));
+    cluster.close();
+    let (token, running) = (cluster.add_user("ann", Some((Right::Write, "*", ""))), cluster.root());
     let client = |turn: u64| {
         if turn.is_multiple_of(8) {
-            rig.client(Credentials::token(&token))
+            cluster.client_as(Credentials::token(&token))
         } else {
             running.clone()
         }
@@ -115,7 +118,9 @@ fn certificates_and_their_authority_are_replaced_under_load() {
     under_load(client, |goes_on| {
         for (count, directory) in (1..).zip(["both", "renewed", "new/node"]) {
             goes_on();
-            run(&format!("ln -s ../../{directory} next; mv -T next certs/node/..data"));
+            cluster
+                .shell(&format!("ln -s ../../{directory} next; mv -T next certs/node/..data"))
+                .succeeds();
             let has_them = |at| {
                 fs::read_to_string(home.join(format!("node-{at}.log")))
                     .unwrap()
@@ -127,95 +132,87 @@ fn certificates_and_their_authority_are_replaced_under_load() {
         }
         goes_on();
     });
-    fails(
-        rig.kv(&["doctor", "--tls", "new/node"]).env_remove("KV_TLS_CA"),
-        "expires in less than 7 days",
-    );
-    fails(rig.kv(&["whoami", "--timeout", "2"]).env("KV_TLS_CA", "first/ca.crt"), "untrusted CA");
+    cluster.kv_env.clear();
+    fails(cluster.kv("doctor --tls new/node"), "expires in less than 7 days");
+    times_out(&cluster, "whoami --tls-ca first/ca.crt", "untrusted CA");
 
-    run("echo broken >new/node/tls.key");
-    wait::until("the complaint", || {
-        rig.doors.cluster.node(0).log().contains("keeping the current certificates").then_some(())
-    });
-    rig.root().put("key", "value").unwrap();
+    fs::write(cluster.path("new/node/tls.key"), "broken\n").unwrap();
+    cluster.logged("keeping the current certificates");
+    cluster.root().put("key", "value").unwrap();
 }
 
 #[test]
 fn a_plain_cluster_is_closed_under_load() {
-    let mut rig = Rig::prepare(3);
-    (0..3).for_each(|at| rig.doors.restart(at));
-    rig.doors.cluster.wait_until_ready();
-    assert!(rig.doors.cluster.kv(&["cluster", "upgrade"], "").status.success());
-    let (plain, admin): (Client, u16) = (rig.doors.cluster.client(), rig.doors.admin[0]);
-    let is_called_open = |rig: &Rig, words: &[&str]| {
-        said(&rig.doors.cluster.kv(words, "")).contains("authentication is disabled")
+    let mut cluster = Cluster::builder(3).frontends().start();
+    cluster.issue("init node");
+    let (plain, admin): (Client, u16) = (cluster.client(), cluster.ports(0).admin);
+    let is_called_open = |cluster: &Cluster, line: &str| {
+        Printed::from(&cluster.kv(line).output()).all().contains("authentication is disabled")
     };
-    let restart_all = |rig: &mut Rig, options: &[&str], goes_on: &dyn Fn()| {
+    let start_with_tls = |cluster: &mut Cluster, at: usize, options: &[&str]| {
+        let mut command = cluster.command(at);
+        command.arg("--tls").arg(cluster.path("certs/node")).args(options);
+        cluster.start_with(at, command);
+    };
+    let restart_all = |cluster: &mut Cluster, options: &[&str], goes_on: &dyn Fn()| {
         for at in 0..3 {
-            rig.doors.cluster.stop(at);
-            rig.doors.cluster.start_with(at, rig.command(at, options));
-            rig.doors.cluster.wait_until_ready();
+            cluster.stop(at);
+            start_with_tls(cluster, at, options);
+            cluster.wait_until_ready();
             goes_on();
         }
     };
     under_load(
         |_| plain.clone(),
         |goes_on| {
-            restart_all(&mut rig, &["--allow-plain", "--allow-plain-clients"], goes_on);
-            restart_all(&mut rig, &["--allow-plain-clients"], goes_on);
+            restart_all(&mut cluster, &["--allow-plain", "--allow-plain-clients"], goes_on);
+            restart_all(&mut cluster, &["--allow-plain-clients"], goes_on);
             assert!(
-                is_called_open(&rig, &["cluster", "status"]) && is_called_open(&rig, &["doctor"])
+                is_called_open(&cluster, "cluster status") && is_called_open(&cluster, "doctor")
             );
             assert_eq!(
                 ["GET /metrics", "GET /status"].map(|it| http(admin, "", it, "").0),
                 [200; 2]
             );
-            rig.change(AccessChange::SetRight(
+            cluster.change(AccessChange::SetRight(
                 "anonymous".into(),
                 Some(Right::Write),
                 "default".into(),
                 "load/".into(),
             ));
-            rig.close();
+            cluster.close();
             goes_on();
         },
     );
-    rig.logged("TLS is on, but authentication is not");
+    cluster.logged("TLS is on, but authentication is not");
     assert!(plain.get("other").unwrap_err().is_denied());
     assert_eq!(http(admin, "", "GET /metrics", "").0, 401);
-    assert!(!is_called_open(&rig, &["doctor", "--tls", rig.path("certs/node").to_str().unwrap()]));
-    let root: Client = rig.root();
-    under_load(|_| root.clone(), |goes_on| restart_all(&mut rig, &[], goes_on));
+    assert!(!is_called_open(&cluster, "doctor --tls certs/node"));
+    let root: Client = cluster.root();
+    under_load(|_| root.clone(), |goes_on| restart_all(&mut cluster, &[], goes_on));
 
     // A node that hears of no other is as closed as before.
-    let options: Options = with_tls(TlsFiles::of_authority(rig.path("certs/ca.crt")));
-    (0..3).for_each(|at| rig.doors.cluster.kill(at));
-    rig.doors.cluster.start_with(0, rig.command(0, &[]));
-    let stranger: Client = rig.doors.cluster.client_with(options);
+    let options: Options = tls_options(TlsFiles::of_authority(cluster.path("certs/ca.crt")));
+    (0..3).for_each(|at| cluster.kill(at));
+    start_with_tls(&mut cluster, 0, &[]);
+    let stranger: Client = cluster.client_with(options);
     wait::until("a refusal", || stranger.get("other").err().filter(|it| it.is_denied()));
 }
 
 #[test]
 fn a_node_joins_a_closed_cluster_and_a_backup_brings_the_users_to_another() {
-    let mut rig = Rig::start(1, &[]);
-    let token: String = rig.add_user("ann", Some((Right::Write, "default", "a/")));
-    rig.client(Credentials::token(&token)).put("a/1", "value").unwrap();
-    let at: usize = rig.doors.cluster.start_another(false);
-    rig.doors.cluster.kill(at);
-    let mut command = rig.doors.cluster.joining_command(at);
-    command.arg("--tls").arg(rig.path("certs/node"));
-    rig.doors.cluster.start_with(at, command);
-    let (ann, address) = (rig.client(Credentials::token(&token)), rig.doors.cluster.address(at));
+    let mut cluster = secured(1, &[]);
+    let token: String = cluster.add_user("ann", Some((Right::Write, "default", "a/")));
+    cluster.client_as(Credentials::token(&token)).put("a/1", "value").unwrap();
+    let at = cluster.start_another(true);
+    let (ann, address) = (cluster.client_as(Credentials::token(&token)), cluster.address(at));
     wait::until("the new node knows the user", || {
         ann.status(&address).ok().filter(|it| it.cluster.is_some())
     });
 
-    let (other, file) = (Rig::start(1, &[]), rig.path("all.kvb"));
-    for (rig, verb) in [(&rig, "backup"), (&other, "restore")] {
-        succeeded(
-            rig.kv(&[verb, file.to_str().unwrap(), "--user", "root"]).env("KV_PASSWORD", PASSWORD),
-        );
-    }
-    let ann: Client = other.client(Credentials::token(&token));
+    let (other, file) = (secured(1, &[]), cluster.path("all.kvb"));
+    cluster.as_root("kv backup all.kvb");
+    other.as_root(&format!("kv restore {}", file.display()));
+    let ann: Client = other.client_as(Credentials::token(&token));
     assert!(ann.get("a/1").unwrap().is_some() && ann.get("b/1").unwrap_err().is_denied());
 }

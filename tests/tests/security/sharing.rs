@@ -5,23 +5,24 @@ use std::time::Instant;
 
 use kv_client::ClientError;
 use kv_client::access::{AccessChange, Credentials, Right, UserLimits};
-use kv_tests::doors::Connection;
+use kv_tests::cluster::Cluster;
+use kv_tests::redis::Connection;
 use kv_tests::wait;
 
-use super::{PLAIN_CLIENTS, Rig, http};
+use super::{PLAIN_CLIENTS, Secured as _, http, secured};
 
 /// A node, and the tokens of two users who may write below `a/` and `b/`.
-fn start() -> (Rig, [String; 2]) {
-    let rig = Rig::start(1, PLAIN_CLIENTS);
+fn start() -> (Cluster, [String; 2]) {
+    let cluster = secured(1, PLAIN_CLIENTS);
     let tokens = [("ann", "a/"), ("bob", "b/")]
-        .map(|(name, it)| rig.add_user(name, Some((Right::Write, "default", it))));
-    (rig, tokens)
+        .map(|(name, it)| cluster.add_user(name, Some((Right::Write, "default", it))));
+    (cluster, tokens)
 }
 
 #[test]
 fn two_users_share_no_batch_cursor_kept_row_script_result_or_receipt() {
-    let (rig, tokens) = start();
-    let [mut ann, mut bob] = tokens.each_ref().map(|it| rig.redis(it));
+    let (cluster, tokens) = start();
+    let [mut ann, mut bob] = tokens.each_ref().map(|it| cluster.redis_as(it));
     // The port commits the SETs that wait together.
     thread::scope(|scope| {
         for (connection, value, expected) in [(&mut ann, "ann", "OK"), (&mut bob, "bob", "NOPERM")]
@@ -40,7 +41,7 @@ fn two_users_share_no_batch_cursor_kept_row_script_result_or_receipt() {
     assert_eq!(bob.say(&format!("SCAN {cursor} MATCH a/* COUNT 5")).split(' ').count(), 1);
     assert!(!bob.say(&format!("SCAN {cursor} MATCH b/*")).contains("a/"));
     assert!(ann.say(&format!("SCAN {cursor} MATCH a/* COUNT 5")).contains("a/"));
-    let port: u16 = rig.doors.http[0];
+    let port: u16 = cluster.ports(0).http;
     let (_, page) = http(port, &tokens[0], "GET /v1/keys?prefix=a/&limit=2", "");
     let next: String =
         format!("GET {}", page.split("\"next\":\"").nth(1).unwrap().split('"').next().unwrap());
@@ -50,8 +51,8 @@ fn two_users_share_no_batch_cursor_kept_row_script_result_or_receipt() {
         redis.register_function('swap', function(keys)
             local before = last; last = redis.call('GET', keys[1]); return before
         end)";
-    let chief: String = rig.add_user("chief", Some((Right::Admin, "*", "")));
-    rig.redis(&chief).ask(&["FUNCTION", "LOAD", library]);
+    let chief: String = cluster.add_user("chief", Some((Right::Admin, "*", "")));
+    cluster.redis_as(&chief).ask(&["FUNCTION", "LOAD", library]);
     let digest: String = ann.say("SCRIPT LOAD return(redis.call('GET','a/000'))");
     assert_eq!(
         [&mut ann, &mut bob].map(|it| it.say(&format!("EVALSHA {digest} 0")) == "ann"),
@@ -69,20 +70,20 @@ fn two_users_share_no_batch_cursor_kept_row_script_result_or_receipt() {
     assert_eq!(put(0, "a/paid").1.split('{').nth(1), first.1.split('{').nth(1));
 
     // A revocation holds on open connections, and for a subscription.
-    let mut listeners: [Connection; 2] = [&tokens[0], &chief].map(|it| rig.redis(it));
+    let mut listeners: [Connection; 2] = [&tokens[0], &chief].map(|it| cluster.redis_as(it));
     listeners.iter_mut().for_each(|it| drop(it.say("SUBSCRIBE a/news")));
-    rig.change(AccessChange::RemoveToken("ann".into(), "test".into()));
+    cluster.change(AccessChange::RemoveToken("ann".into(), "test".into()));
     assert_eq!(ann.say("GET a/000"), "NOAUTH");
-    rig.redis(&chief).say("PUBLISH a/news hello");
+    cluster.redis_as(&chief).say("PUBLISH a/news hello");
     listeners[1].next_reply().unwrap();
     assert_eq!(super::last_words(listeners.into_iter().next().unwrap()), "NOAUTH");
 }
 
 #[test]
 fn limits_name_themselves_and_spare_other_users() {
-    let (rig, tokens) = start();
-    let limit = |limits: UserLimits| rig.change(AccessChange::SetLimits("ann".into(), limits));
-    let [ann, bob] = tokens.each_ref().map(|it| rig.client(Credentials::token(it)));
+    let (cluster, tokens) = start();
+    let limit = |limits: UserLimits| cluster.change(AccessChange::SetLimits("ann".into(), limits));
+    let [ann, bob] = tokens.each_ref().map(|it| cluster.client_as(Credentials::token(it)));
     limit(UserLimits { requests: Some(1), ..UserLimits::default() });
     let (began, mut count) = (Instant::now(), 0);
     let error: ClientError =
@@ -98,18 +99,18 @@ fn limits_name_themselves_and_spare_other_users() {
 
     limit(UserLimits { bytes: Some(1_000), ..UserLimits::default() });
     ann.put("a/1", vec![0; 500_000]).unwrap();
-    let (status, answer) = http(rig.doors.http[0], &tokens[0], "GET /v1/keys/a/1", "");
+    let (status, answer) = http(cluster.ports(0).http, &tokens[0], "GET /v1/keys/a/1", "");
     assert!(
         status == 429 && answer.contains("Retry-After: ") && answer.contains("1000 bytes"),
         "{answer}"
     );
-    assert_eq!(rig.redis(&tokens[0]).say("GET a/1"), "LIMITED");
+    assert_eq!(cluster.redis_as(&tokens[0]).say("GET a/1"), "LIMITED");
 
-    rig.change(AccessChange::SetLimits(
+    cluster.change(AccessChange::SetLimits(
         "bob".into(),
         UserLimits { connections: Some(2), ..UserLimits::default() },
     ));
-    let (second, mut third) = (rig.redis(&tokens[1]), rig.redis(""));
+    let (second, mut third) = (cluster.redis_as(&tokens[1]), cluster.redis_as(""));
     assert!(
         format!("{:?}", third.call(&["AUTH", &tokens[1]])).contains("limited to 2 connections")
     );

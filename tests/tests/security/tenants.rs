@@ -1,15 +1,17 @@
 //! What the tenants of one Redis port can do to each other, and what a revocation ends.
 
 use kv_client::access::{AccessChange, Right, UserLimits};
-use kv_tests::doors::{Connection, words};
+use kv_tests::cluster::Cluster;
+use kv_tests::redis::{Connection, words};
 use kv_tests::wait;
 
-use super::{PLAIN_CLIENTS, Rig, fails, last_words};
+use super::{PLAIN_CLIENTS, Secured as _, fails, last_words, secured};
 
 /// A node with two databases and notifications, and a connection of an administrator.
-fn start() -> (Rig, Connection) {
-    let rig = Rig::start(1, PLAIN_CLIENTS);
-    let mut chief: Connection = rig.redis(&rig.add_user("chief", Some((Right::Admin, "*", ""))));
+fn start() -> (Cluster, Connection) {
+    let cluster = secured(1, PLAIN_CLIENTS);
+    let mut chief: Connection =
+        cluster.redis_as(&cluster.add_user("chief", Some((Right::Admin, "*", ""))));
     for line in [
         "SELECT 1",
         "SET other 1",
@@ -19,11 +21,11 @@ fn start() -> (Rig, Connection) {
     ] {
         assert_eq!(chief.say(line), "OK");
     }
-    (rig, chief)
+    (cluster, chief)
 }
 
-fn connection_after(rig: &Rig, token: &str, lines: &[&str]) -> Connection {
-    let mut connection: Connection = rig.redis(token);
+fn connection_after(cluster: &Cluster, token: &str, lines: &[&str]) -> Connection {
+    let mut connection: Connection = cluster.redis_as(token);
     for line in lines {
         assert_ne!(connection.say(line), "NOPERM", "{line}");
     }
@@ -32,8 +34,9 @@ fn connection_after(rig: &Rig, token: &str, lines: &[&str]) -> Connection {
 
 #[test]
 fn a_denied_flushall_deletes_nothing() {
-    let (rig, mut chief) = start();
-    let mut ann: Connection = rig.redis(&rig.add_user("ann", Some((Right::Write, "default", ""))));
+    let (cluster, mut chief) = start();
+    let mut ann: Connection =
+        cluster.redis_as(&cluster.add_user("ann", Some((Right::Write, "default", ""))));
     assert_eq!(ann.say("FLUSHALL"), "NOPERM");
     assert_eq!(chief.say("GET p/k"), "1");
     assert_eq!([ann.say("FLUSHDB"), chief.say("GET p/k")], ["OK", "nil"]);
@@ -41,9 +44,9 @@ fn a_denied_flushall_deletes_nothing() {
 
 #[test]
 fn an_error_names_an_effect_that_was_not_rolled_back() {
-    let (rig, _) = start();
+    let (cluster, _) = start();
     let mut ann: Connection =
-        rig.redis(&rig.add_user("ann", Some((Right::Write, "default", "p/"))));
+        cluster.redis_as(&cluster.add_user("ann", Some((Right::Write, "default", "p/"))));
     let script: &str = "redis.call('publish', 'p/news', 'out') return redis.call('get', 'secret')";
     let error: String = format!("{:?}", ann.call(&["EVAL_RO", script, "0"]));
     assert!(
@@ -55,10 +58,12 @@ fn an_error_names_an_effect_that_was_not_rolled_back() {
 
 #[test]
 fn a_tenant_cannot_empty_foreign_caches() {
-    let (rig, _) = start();
-    let token: String = rig.add_user("ann", Some((Right::Read, "default", "p/")));
-    let mut cache = connection_after(&rig, &token, &["HELLO 3", "CLIENT TRACKING ON", "GET p/k"]);
-    let mut bob: Connection = rig.redis(&rig.add_user("bob", Some((Right::Write, "db1", ""))));
+    let (cluster, _) = start();
+    let token: String = cluster.add_user("ann", Some((Right::Read, "default", "p/")));
+    let mut cache =
+        connection_after(&cluster, &token, &["HELLO 3", "CLIENT TRACKING ON", "GET p/k"]);
+    let mut bob: Connection =
+        cluster.redis_as(&cluster.add_user("bob", Some((Right::Write, "db1", ""))));
     for line in
         ["FLUSHALL", "FLUSHDB", "SWAPDB 0 1", "SET p/k 2", "LMPOP 0 a LEFT", "SELECT 1", "FLUSHDB"]
     {
@@ -69,8 +74,9 @@ fn a_tenant_cannot_empty_foreign_caches() {
 
 #[test]
 fn a_tenant_cannot_forge_notifications() {
-    let (rig, _) = start();
-    let mut ann: Connection = rig.redis(&rig.add_user("ann", Some((Right::Write, "default", ""))));
+    let (cluster, _) = start();
+    let mut ann: Connection =
+        cluster.redis_as(&cluster.add_user("ann", Some((Right::Write, "default", ""))));
     for channel in [
         "__keyevent@1__:expired",
         "__keyspace@1__:k",
@@ -84,20 +90,20 @@ fn a_tenant_cannot_forge_notifications() {
 
 #[test]
 fn a_tenant_gets_the_notifications_of_its_own_keys_only() {
-    let (rig, mut chief) = start();
-    let token: String = rig.add_user("ann", Some((Right::Read, "default", "p/")));
+    let (cluster, mut chief) = start();
+    let token: String = cluster.add_user("ann", Some((Right::Read, "default", "p/")));
     let [mut by_key, mut by_event, _] = [
         "PSUBSCRIBE __keyspace@0__:p/*",
         "SUBSCRIBE __keyevent@0__:set",
         "SUBSCRIBE __redis__:invalidate",
     ]
-    .map(|line| connection_after(&rig, &token, &[line]));
+    .map(|line| connection_after(&cluster, &token, &[line]));
     for line in [
         "PSUBSCRIBE __keyspace@0__:*",
         "PSUBSCRIBE __keyspace@1__:p/*",
         "SUBSCRIBE __keyevent@1__:set",
     ] {
-        assert_eq!(rig.redis(&token).say(line), "NOPERM", "{line}");
+        assert_eq!(cluster.redis_as(&token).say(line), "NOPERM", "{line}");
     }
     assert_eq!([chief.say("SET secret 1"), chief.say("SET p/own 1")], ["OK"; 2]);
     assert_eq!(words(&by_key.next_reply().unwrap())[2], "__keyspace@0__:p/own");
@@ -106,13 +112,13 @@ fn a_tenant_gets_the_notifications_of_its_own_keys_only() {
 
 #[test]
 fn a_revocation_ends_subscriptions_caches_monitors_and_waits() {
-    let (rig, mut chief) = start();
+    let (cluster, mut chief) = start();
     for (name, code, revocation) in [
         ("ann", "NOAUTH", AccessChange::RemoveToken("ann".into(), "test".into())),
         ("bob", "NOPERM", AccessChange::Unassign("bob".into(), "of-bob".into())),
     ] {
-        let token: String = rig.add_user(name, Some((Right::Admin, "*", "")));
-        let mut blocked: Connection = rig.redis(&token);
+        let token: String = cluster.add_user(name, Some((Right::Admin, "*", "")));
+        let mut blocked: Connection = cluster.redis_as(&token);
         blocked.send(&[["BLPOP", "jobs", "0"]]);
         wait::until("the pop waits", || chief.say("CLIENT LIST").contains("flags=b").then_some(()));
         let mut waiting: [Connection; 5] = [
@@ -122,10 +128,10 @@ fn a_revocation_ends_subscriptions_caches_monitors_and_waits() {
             &["HELLO 3", "CLIENT TRACKING ON BCAST"],
             &["MONITOR"],
         ]
-        .map(|lines| connection_after(&rig, &token, lines));
-        rig.change(AccessChange::SetLimits(name.into(), UserLimits::default()));
+        .map(|lines| connection_after(&cluster, &token, lines));
+        cluster.change(AccessChange::SetLimits(name.into(), UserLimits::default()));
         assert_eq!(waiting[0].say("PING"), "pong ", "an unrelated change closes nothing");
-        rig.change(revocation);
+        cluster.change(revocation);
         for text in waiting.map(last_words) {
             assert!(text.ends_with(code), "{text}");
         }
@@ -138,26 +144,31 @@ fn a_revocation_ends_subscriptions_caches_monitors_and_waits() {
 
 #[test]
 fn a_denial_names_the_keyspace_the_permission_and_the_remedy() {
-    let (rig, _) = start();
-    let token: String = rig.add_user("ann", Some((Right::Write, "default", "order/")));
-    let mut ann = connection_after(&rig, &token, &["SELECT 1"]);
+    let (cluster, _) = start();
+    let token: String = cluster.add_user("ann", Some((Right::Write, "default", "order/")));
+    let mut ann = connection_after(&cluster, &token, &["SELECT 1"]);
     let error: String = format!("{:?}", ann.call(&["RENAME", "a", "b"]));
     assert!(error.contains("needs write") && error.contains("in keyspace 'db1'"), "{error}");
     fails(
-        rig.kv(&["sql", "SELECT key FROM keys WHERE key LIKE 'order/%'"]).env("KV_TOKEN", token),
+        cluster
+            .kv("sql")
+            .arg("SELECT key FROM keys WHERE key LIKE 'order/%'")
+            .env("KV_TOKEN", token),
         "write key GLOB",
     );
     assert!(
-        rig.as_root("kv role grant of-ann read default --prefix 'a:*'").contains("not a pattern")
+        cluster
+            .as_root("kv role grant of-ann read default --prefix 'a:*'")
+            .contains("not a pattern")
     );
 }
 
 #[test]
 fn a_client_can_log_in_again_after_a_revocation_within_multi() {
-    let rig = Rig::start(1, PLAIN_CLIENTS);
-    let token: String = rig.add_user("ann", Some((Right::Write, "*", "")));
-    let mut ann = connection_after(&rig, &token, &["MULTI", "SET key 1"]);
-    rig.change(AccessChange::RemoveToken("ann".into(), "test".into()));
+    let cluster = secured(1, PLAIN_CLIENTS);
+    let token: String = cluster.add_user("ann", Some((Right::Write, "*", "")));
+    let mut ann = connection_after(&cluster, &token, &["MULTI", "SET key 1"]);
+    cluster.change(AccessChange::RemoveToken("ann".into(), "test".into()));
     let login: String = format!("AUTH root {}", super::PASSWORD);
     assert_eq!(["EXEC", &login, "GET key"].map(|line| ann.say(line)), ["NOAUTH", "OK", "nil"]);
 }
