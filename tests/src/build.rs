@@ -62,6 +62,13 @@ pub fn directory() -> &'static Path {
     })
 }
 
+/// An example of the workspace. After `cargo test --workspace`, Cargo finds it built.
+pub fn example(name: &str) -> Command {
+    let mut command = cargo_build();
+    command.args(["--example", name]);
+    Command::new(&executables(command)[name])
+}
+
 fn program(name: &str) -> Command {
     Command::new(directory().join(name))
 }

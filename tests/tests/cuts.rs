@@ -114,8 +114,8 @@ fn writes_go_on_after_short_cuts() {
 }
 
 #[test]
-#[ignore = "long; runs in .ci/release"]
-fn long_cuts_end_with_writes_going_on() {
+#[ignore = "runs in .ci/release"]
+fn release_only_long_cuts_end_with_writes_going_on() {
     check(Duration::from_secs(60));
 }
 

@@ -152,8 +152,8 @@ fn follower_is_not_ready_until_it_has_caught_up() {
 }
 
 #[test]
-#[ignore = "long; runs in .ci/release"]
-fn long_catch_up_of_a_large_shard_under_load() {
+#[ignore = "runs in .ci/release"]
+fn release_only_catch_up_of_a_large_shard_under_load() {
     let mut cluster = one_small_shard().on_disk().start();
     let is_seen_behind = check_catch_up(&mut cluster, 200_000_000, LARGE_VALUE_BYTES);
     assert!(is_seen_behind, "the follower was never seen behind");

@@ -10,7 +10,6 @@ mod leases;
 mod locks;
 mod redis;
 
-use std::process::Command;
 use std::time::{Duration, Instant};
 
 use kv_client::feeds::{Event, Feed, Start, Subject};
@@ -227,12 +226,7 @@ async fn other_calls_do_not_wait_for_many_watches() -> Result<(), ClientError> {
 fn example_programs_do_what_they_say() {
     let cluster = Cluster::start(1);
     let run = |name: &str, argument: &str| {
-        let program = build::directory().join("examples").join(name);
-        assert!(
-            program.exists(),
-            "run `cargo test --workspace`, or `cargo build --examples` first"
-        );
-        let mut command = Command::new(program);
+        let mut command = build::example(name);
         command.args([&cluster.endpoints(), argument]);
         Process::start_with_output(command, &cluster.path(&format!("{name}-{argument}")))
     };
