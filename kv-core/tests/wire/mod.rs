@@ -3,6 +3,7 @@
 mod frames;
 mod kept;
 mod kept_10;
+mod kept_11;
 mod kept_9;
 mod sharing;
 mod unknown;
