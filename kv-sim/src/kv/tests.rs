@@ -227,6 +227,9 @@ fn servers_begin_with_the_release_that_the_scenario_names() {
     assert!(second != Release::NEWEST && (second.protocol, second.newest.0) == (9, 1));
     let third = first_life("faults.exchange.from = \"0.3.0\"").unwrap();
     assert!(third != Release::NEWEST && (third.protocol, third.newest.0) == (10, 2));
-    assert_eq!([second, third, Release::NEWEST].map(Release::has_runs), [false, true, true]);
+    let fourth = first_life("faults.exchange.from = \"0.4.0\"").unwrap();
+    assert!(fourth != Release::NEWEST && (fourth.protocol, fourth.newest.0) == (11, 3));
+    assert_eq!([second, third, fourth].map(Release::has_runs), [false, true, true]);
+    assert!(Release::NEWEST.has_runs());
     assert!(first_life("[faults.exchange]").unwrap_err().contains("set `from = \"0.2.0\"`"));
 }

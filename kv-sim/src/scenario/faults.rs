@@ -50,10 +50,11 @@ const ROLES: [(&str, Victim); 4] = [
     ("client", Victim::Client),
 ];
 
-const RELEASES: [(&str, EarlierRelease); 3] = [
+const RELEASES: [(&str, EarlierRelease); 4] = [
     ("0.1.0", EarlierRelease::First),
     ("0.2.0", EarlierRelease::Second),
     ("0.3.0", EarlierRelease::Third),
+    ("0.4.0", EarlierRelease::Fourth),
 ];
 
 /// The faults of a scenario, and those of their keys that concern only this store.

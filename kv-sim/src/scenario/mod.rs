@@ -130,6 +130,8 @@ pub enum EarlierRelease {
     Second,
     /// 0.3.0.
     Third,
+    /// 0.4.0.
+    Fourth,
 }
 
 /// The size of the servers' memtables and caches.

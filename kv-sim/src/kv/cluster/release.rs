@@ -42,6 +42,7 @@ impl Release {
             Some(EarlierRelease::First) => Self { earlier, protocol: 8, newest: Level(0) },
             Some(EarlierRelease::Second) => Self { earlier, protocol: 9, newest: Level(1) },
             Some(EarlierRelease::Third) => Self { earlier, protocol: 10, newest: Level(2) },
+            Some(EarlierRelease::Fourth) => Self { earlier, protocol: 11, newest: Level(3) },
             None => Self::NEWEST,
         }
     }
