@@ -1,8 +1,8 @@
-//! The releases, and their programs, built from the history of the repository.
+//! The pinned releases, and their binaries, which are built from the Git history.
 //!
-//! Their source is taken to `target/releases`, and built in the target directory of this tree with
-//! its profile and features, so that dependencies are not built again. The programs get names of
-//! their own there, because what this tree builds has the old ones.
+//! Each release is built once, and then kept in `target/releases/COMMIT/bin`. The build uses the target directory, the
+//! profile and the features of this tree, so that dependencies are not built again. The binaries have other names
+//! there, because those of this tree have the usual ones.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -10,7 +10,7 @@ use std::process::Command;
 
 use kv_core::level::Level;
 
-use crate::{Scale, build, workspace_root};
+use crate::{build, workspace_root};
 
 /// A release whose data and programs must keep working.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -47,95 +47,143 @@ pub const THIRD: Pinned = Pinned {
     folder: "r2",
 };
 
-/// The only release that every CI run builds, so that CI does not get slower with each one.
-const LAST: Pinned = THIRD;
+/// The fourth release.
+pub const FOURTH: Pinned = Pinned {
+    version: "0.4.0",
+    level: Level(3),
+    commit: "bb8693702da1f3db1f41967d79eb768bf7c3bd22",
+    folder: "r3",
+};
+
+/// All releases, from the oldest to the last.
+pub const ALL: [Pinned; 4] = [FIRST, SECOND, THIRD, FOURTH];
 
 impl Pinned {
     /// The folder with the data, programs and scripts that are kept of it.
     pub fn fixtures(self) -> PathBuf {
         workspace_root().join("tests/fixtures").join(self.folder)
     }
+
+    /// The level at which the release creates a cluster. The first two began at 0, and had no `--level`.
+    pub fn initial_level(self) -> Level {
+        if self.level >= THIRD.level { self.level } else { Level::FIRST }
+    }
+
+    /// Returns the directory with the release's binaries. Builds them if they are missing, which takes minutes.
+    ///
+    /// # Panics
+    /// If the Git history lacks the release, or the build fails.
+    pub fn binaries(self) -> PathBuf {
+        let binaries = self.binaries_path();
+        if binaries.exists() {
+            return binaries;
+        }
+        let directory = self.build_directory();
+        fs::create_dir_all(&directory).expect("a directory can be created");
+        // Tests run in parallel, as threads or as processes, and only one of them should build.
+        let lock = fs::File::create(directory.join("LOCK")).expect("a file can be created");
+        lock.lock().expect("the file can be locked");
+        if !binaries.exists() {
+            self.build(&directory, &binaries);
+        }
+        binaries
+    }
+
+    fn short_commit(self) -> &'static str {
+        &self.commit[..7]
+    }
+
+    fn build_directory(self) -> PathBuf {
+        workspace_root().join("target/releases").join(self.short_commit())
+    }
+
+    fn binaries_path(self) -> PathBuf {
+        self.build_directory().join("bin")
+    }
+
+    fn build(self, directory: &Path, binaries: &Path) {
+        let found = git(&["cat-file", "-e", &format!("{}^{{commit}}", self.commit)]);
+        assert!(
+            found.is_ok_and(|status| status.success()),
+            "release {} is built from commit {}, which needs git and the full history ('git fetch --unshallow')",
+            self.version,
+            self.commit
+        );
+        let name = self.short_commit();
+        let source = directory.join("source");
+        if !source.exists() {
+            extract(self, name, &source);
+        }
+        follow_this_tree(&source);
+        let built = build::executables(build_command(&source, name));
+
+        // The directory gets its name last, so that an interrupted build is not mistaken for a finished one.
+        let staging = binaries.with_extension("part");
+        fs::create_dir_all(&staging).expect("a directory can be created");
+        for program in ["kv-node", "kv", PROGRAM] {
+            let (from, to) = (&built[&renamed(program, name)], staging.join(program));
+            // The target directory may be on another file system.
+            if fs::rename(from, &to).is_err() {
+                fs::copy(from, &to).expect("the binary can be copied");
+            }
+        }
+        fs::rename(&staging, binaries).expect("the directory can be renamed");
+        fs::remove_dir_all(&source).expect("the source can be removed");
+    }
 }
 
-/// The example in which the kept program is compiled.
+/// The example in which the pinned application is compiled.
 const PROGRAM: &str = "program";
 
-/// The programs of a release.
+/// The binaries of a release. Tests that use them are ignored by default, because the first build takes minutes.
 #[derive(Debug)]
 pub struct Release {
     /// The release.
     pub pinned: Pinned,
-    kv_node: PathBuf,
-    kv: PathBuf,
-    program: PathBuf,
+    /// The directory with its `kv` and `kv-node`.
+    pub directory: PathBuf,
 }
 
 impl Release {
-    /// Builds a release. That takes minutes, so the last one needs `KV_TEST_SCALE` and older ones need
-    /// `KV_TEST_SCALE=full`. Otherwise, or if the repository lacks the commit, this returns `None` and
-    /// says why on standard error.
-    ///
-    /// # Panics
-    /// If it does not build, or if a whole clone misses it where `CI` is set: only a shallow one,
-    /// which continuous integration tries to deepen, is excused there.
-    pub fn build(pinned: Pinned) -> Option<Self> {
-        if pinned != LAST && Scale::from_env() != Scale::Full {
-            eprintln!("skipped: release {} is built only with KV_TEST_SCALE=full", pinned.version);
-            return None;
+    /// Finds or builds the [binaries](Pinned::binaries) of a release.
+    pub fn build(pinned: Pinned) -> Self {
+        if !pinned.binaries_path().exists() {
+            // Cargo runs one build at a time, and all other tests wait for the binaries of this tree.
+            build::directory();
         }
-        if ["KV_TEST_SCALE", "CI"].iter().all(|name| std::env::var_os(name).is_none()) {
-            eprintln!("skipped: release {} is built only with KV_TEST_SCALE=ci", pinned.version);
-            return None;
-        }
-        let commit = pinned.commit;
-        let is_there = git(&["cat-file", "-e", &format!("{commit}^{{commit}}")]);
-        if !is_there.is_ok_and(|status| status.success()) {
-            let missing = format!(
-                "the history does not reach back to release {commit}: this needs git and a whole \
-                 clone ('git fetch --unshallow')"
-            );
-            let is_whole = !workspace_root().join(".git").join("shallow").exists();
-            assert!(std::env::var_os("CI").is_none() || !is_whole, "{missing}");
-            eprintln!("skipped: {missing}");
-            return None;
-        }
-        let name = &commit[..7];
-        let releases = workspace_root().join("target").join("releases");
-        fs::create_dir_all(&releases).expect("a folder can be made");
-        // Cargo builds one thing at a time here, and all other tests wait for these programs.
-        build::directory();
-        // Tests run side by side, as threads or as processes, and all of them want the same folder.
-        let turn = fs::File::create(releases.join("LOCK")).expect("a file can be made");
-        turn.lock().expect("the file can be locked");
-        let source = releases.join(name);
-        if !source.exists() {
-            extract(pinned, name, &source);
-        }
-        follow_this_tree(&source);
-        let mut programs = build::executables(build_command(&source, name));
-        let mut program = |program| programs.remove(&renamed(program, name)).expect("it is built");
-        let (kv_node, kv) = (program("kv-node"), program("kv"));
-        Some(Self { pinned, kv_node, kv, program: program(PROGRAM) })
+        Self { pinned, directory: pinned.binaries() }
     }
 
-    /// What starts a node of the release as `command` starts one of this tree.
+    /// The release's `kv-node` with the arguments of `command`, except options of the test harness that it lacks.
     pub fn kv_node(&self, command: &Command) -> Command {
-        let mut old = Command::new(&self.kv_node);
-        old.args(command.get_args());
+        let mut old = Command::new(self.directory.join("kv-node"));
+        let mut args = command.get_args();
+        while let Some(arg) = args.next() {
+            let is_unknown = (arg == "--level" && self.pinned.level < THIRD.level)
+                || (arg == "--etcd" && self.pinned.level < FOURTH.level);
+            if is_unknown {
+                args.next();
+            } else {
+                old.arg(arg);
+            }
+        }
+        if self.pinned.level >= FOURTH.level {
+            old.env("KV_NODE_BOOTSTRAP_WAIT_MS", "0");
+        }
         old
     }
 
     /// The release's `kv`, without endpoints or a profile from the environment of the test.
     pub fn kv(&self) -> Command {
-        let mut command = Command::new(&self.kv);
+        let mut command = Command::new(self.directory.join("kv"));
         command.env_remove("KV_ENDPOINTS").env("XDG_CONFIG_HOME", "/nonexistent");
         command
     }
 
-    /// The program that somebody wrote against the release's client library, compiled with it. Its
-    /// arguments are in `main.rs` of the fixtures.
+    /// The application that was written against the release's client library, compiled with it. `main.rs` of the
+    /// fixtures describes its arguments.
     pub fn program(&self) -> Command {
-        Command::new(&self.program)
+        Command::new(self.directory.join(PROGRAM))
     }
 }
 
@@ -172,7 +220,7 @@ fn extract(pinned: Pinned, name: &str, folder: &Path) {
         let (program, main) = (renamed(PROGRAM, name), pinned.fixtures().join("main.rs"));
         format!("{text}\n[[example]]\nname = \"{program}\"\npath = {main:?}\n")
     });
-    if !part.join("kv-features").exists() {
+    if !features_crate(&part).exists() {
         edit(&part.join("Cargo.toml"), |text| {
             text.replace("members = [", "members = [\"kv-features\", ")
         });
@@ -180,21 +228,31 @@ fn extract(pinned: Pinned, name: &str, folder: &Path) {
     fs::rename(&part, folder).expect("the folder can be renamed");
 }
 
-/// Gives a source the profiles and the features of this tree, which may have changed since it was taken.
+/// The directory of `kv-features` in the source of a release. The first two had none, and 0.4.0 moved it.
+fn features_crate(source: &Path) -> PathBuf {
+    let moved = source.join("crates/base/kv-features");
+    if moved.exists() { moved } else { source.join("kv-features") }
+}
+
+/// Gives a source the profiles and the features of this tree, which may have changed since it was extracted.
 fn follow_this_tree(source: &Path) {
     let ours =
         fs::read_to_string(workspace_root().join("Cargo.toml")).expect("there is a manifest");
     let profiles_at = |text: &str| text.find("\n[profile.").expect("profiles end the manifest");
-    edit(&source.join("Cargo.toml"), |text| {
-        [&text[..profiles_at(&text)], &ours[profiles_at(&ours)..]].concat()
-    });
-    fs::create_dir_all(source.join("kv-features/src")).expect("a folder can be made");
-    for file in ["kv-features/Cargo.toml", "kv-features/src/lib.rs"] {
-        let ours: Vec<u8> = fs::read(workspace_root().join("crates/base").join(file))
-            .expect("the file can be read");
-        // Since 0.3.0 the binaries depend on this crate, so a new modification time would rebuild them.
-        if fs::read(source.join(file)).ok().as_ref() != Some(&ours) {
-            fs::write(source.join(file), ours).expect("the file can be written");
+    // Without the overrides for our own crates, all of them are built without optimization.
+    let profiles: String = ours[profiles_at(&ours)..]
+        .split_inclusive('\n')
+        .filter(|line| !line.starts_with("kv-"))
+        .collect();
+    edit(&source.join("Cargo.toml"), |text| [&text[..profiles_at(&text)], &profiles].concat());
+
+    let (ours, theirs) = (features_crate(&workspace_root()), features_crate(source));
+    fs::create_dir_all(theirs.join("src")).expect("a directory can be created");
+    for file in ["Cargo.toml", "src/lib.rs"] {
+        let content = fs::read(ours.join(file)).expect("the file can be read");
+        // The binaries depend on this crate, so a new modification time would restart an interrupted build.
+        if fs::read(theirs.join(file)).ok().as_ref() != Some(&content) {
+            fs::write(theirs.join(file), content).expect("the file can be written");
         }
     }
 }

@@ -10,18 +10,18 @@ use std::path::Path;
 use std::process::Command;
 use std::sync::Arc;
 
+use kv_client::access::{Credentials, Options};
 use kv_core::id::{Incarnation, NodeId};
 use kv_core::level::Level;
 use kv_core::wire::{self, ClientReply, Frame, Refusal, ReplyFrame, RequestFrame};
 use kv_storage::OpenOptions;
 use kv_storage::vfs::OsVfs;
 use kv_tests::cluster::Cluster;
-use kv_tests::doors::Doors;
 use kv_tests::raw::{Raw, client_hello};
-use kv_tests::release::{FIRST, Pinned, SECOND, THIRD};
+use kv_tests::release::{FIRST, FOURTH, Pinned, SECOND, THIRD};
 use kv_tests::{build, wait};
 
-use super::{secure, transcript};
+use super::{secure, start_without_etcd, transcript};
 
 fn copy(from: &Path, to: &Path) {
     fs::create_dir_all(to).unwrap();
@@ -76,11 +76,28 @@ fn unpack(archive: &Path, cluster: &Cluster) {
     }
 }
 
+fn start_all(cluster: &mut Cluster) {
+    (0..cluster.size()).for_each(|at| cluster.restart(at));
+    cluster.wait_until_ready();
+}
+
+/// Stops the nodes, none of which may have found corruption.
+fn stop_all(cluster: &mut Cluster) {
+    for at in 0..cluster.size() {
+        assert!(wait::until("a status", || cluster.status(at)).damage.is_none());
+        cluster.stop(at);
+    }
+}
+
+fn token_of_chief(release: Pinned) -> String {
+    fs::read_to_string(release.fixtures().join("files/chief.token")).unwrap().trim_end().to_owned()
+}
+
 /// Nodes on copies of the directories in a folder answer what is written there.
 #[track_caller]
-fn check(release: Pinned, name: &str, node_count: u16) {
+fn check(release: Pinned, name: &str, node_count: usize) {
     let folder = release.fixtures().join("data").join(name);
-    let mut cluster = Cluster::prepare(node_count);
+    let mut cluster = Cluster::builder(node_count).level(release.level).prepare();
     for at in 0..cluster.size() {
         copy(&folder.join(format!("n{}", at + 1)), &cluster.data_dir(at));
         check_whole(&cluster.data_dir(at));
@@ -99,16 +116,13 @@ fn check(release: Pinned, name: &str, node_count: u16) {
         assert_eq!(ask(&mut nodes, &request), expected, "{what}");
     }
     if release != FIRST {
-        transcript::check(&folder.join("kv.txt"), &cluster, &[]);
+        transcript::check(release, &format!("data/{name}/kv.txt"), &cluster);
     }
     // They also go on, with the keys that were locked as well.
     for number in 0..20 {
         cluster.client().put(format!("key-{number}"), "new").unwrap();
     }
-    for at in 0..cluster.size() {
-        assert!(cluster.status(at).unwrap().damage.is_none());
-        cluster.stop(at);
-    }
+    stop_all(&mut cluster);
 }
 
 #[test]
@@ -137,39 +151,34 @@ fn tables_of_a_cluster_of_the_second_release_are_read() {
 }
 
 #[test]
+#[ignore = "needs curl and redis-cli"]
 fn streams_scripts_and_receipts_of_the_second_release_are_read() {
-    let mut doors = Doors::prepare(1);
-    unpack(&SECOND.fixtures().join("data/ports/nodes.tar.gz"), &doors.cluster);
-    doors.restart(0);
-    doors.cluster.wait_until_ready();
-    transcript::check_with_ports(SECOND, "data/ports/kv.txt", &doors);
+    let mut cluster = Cluster::builder(1).level(SECOND.level).prepare();
+    unpack(&SECOND.fixtures().join("data/ports/nodes.tar.gz"), &cluster);
+    start_without_etcd(&mut cluster);
+    transcript::check_with_tools(SECOND, "data/ports/kv.txt", &cluster);
 }
 
 #[test]
+#[ignore = "needs curl and redis-cli"]
 fn secure_cluster_of_the_third_release_keeps_everything_before_and_after_the_raise() {
-    let mut doors: Doors = secure::prepare(3, None);
-    unpack(&THIRD.fixtures().join("data/nodes.tar.gz"), &doors.cluster);
-    let token: String = fs::read_to_string(THIRD.fixtures().join("files/chief.token")).unwrap();
-    secure::log_in(&mut doors.cluster, token.trim_end());
+    let mut cluster = secure::prepare(Cluster::builder(3).level(THIRD.level), None);
+    unpack(&THIRD.fixtures().join("data/nodes.tar.gz"), &cluster);
+    secure::log_in(&mut cluster, &token_of_chief(THIRD));
     for level in [THIRD.level, Level::NEWEST] {
-        (0..3).for_each(|at| doors.cluster.start_with(at, secure::command(&doors, at)));
-        doors.cluster.wait_until_ready();
-        assert_eq!(doors.cluster.client().levels().unwrap().level, level);
-        transcript::check_with_ports(THIRD, "content.txt", &doors);
-        transcript::check_with_ports(THIRD, "data/kv.txt", &doors);
-        let output = doors.cluster.kv(&["cluster", "upgrade"], "");
-        assert!(output.status.success(), "{output:?}");
-        for at in 0..3 {
-            assert!(doors.cluster.status(at).unwrap().damage.is_none());
-            doors.cluster.stop(at);
-        }
+        start_all(&mut cluster);
+        assert_eq!(cluster.client().levels().unwrap().level, level);
+        transcript::check_with_tools(THIRD, "content.txt", &cluster);
+        transcript::check_with_tools(THIRD, "data/kv.txt", &cluster);
+        cluster.kv("cluster upgrade").succeeds();
+        stop_all(&mut cluster);
     }
 }
 
 /// A node treats an unreadable `RUNS` or `ACCESS` as missing and recovers, so the test above would not notice.
 #[test]
 fn runs_and_access_files_of_the_third_release_are_read() {
-    let cluster = Cluster::prepare(1);
+    let cluster = Cluster::builder(1).prepare();
     unpack(&THIRD.fixtures().join("data/nodes.tar.gz"), &cluster);
     let vfs = Arc::new(OsVfs::new(cluster.data_dir(0)).unwrap());
     let options = OpenOptions::new("kv", NodeId(1), Incarnation(1));
@@ -183,4 +192,83 @@ fn runs_and_access_files_of_the_third_release_are_read() {
         kv_storage::access::begin(&*vfs, &opened.recovered.identity, true).unwrap().unwrap();
     let (_, ann) = access.named("ann").unwrap();
     assert!(!access.is_open() && ann.roles.contains("shop") && ann.tokens.contains_key("laptop"));
+}
+
+/// When the transcripts of a data directory run. They change the data, so each stage starts from a new copy.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Stage {
+    BeforeUpgrade,
+    /// After `kv cluster upgrade` and a restart. The level is the same while this tree has not added one.
+    AfterUpgrade,
+}
+
+/// Starts nodes on the directories in an archive of the fourth release, and runs transcripts against them.
+fn check_fourth(archive: &str, node_count: usize, stage: Stage, transcripts: &[&str]) {
+    let mut cluster = Cluster::builder(node_count).level(FOURTH.level).frontends().prepare();
+    unpack(&FOURTH.fixtures().join(archive), &cluster);
+    // Only the cluster of three has users.
+    if node_count == 3 {
+        let token = token_of_chief(FOURTH);
+        let mut options = Options::default();
+        options.credentials = Some(Credentials::token(token.clone()));
+        cluster.connect_with(options);
+        cluster.kv_env.insert("KV_TOKEN", token);
+    }
+    start_all(&mut cluster);
+    assert_eq!(cluster.client().levels().unwrap().level, FOURTH.level);
+    if stage == Stage::AfterUpgrade {
+        cluster.kv("cluster upgrade").succeeds();
+        stop_all(&mut cluster);
+        start_all(&mut cluster);
+        assert_eq!(cluster.client().levels().unwrap().level, Level::NEWEST);
+    }
+    for name in transcripts {
+        transcript::check(FOURTH, name, &cluster);
+    }
+    stop_all(&mut cluster);
+}
+
+#[test]
+fn cluster_of_the_fourth_release_keeps_everything() {
+    check_fourth("data/nodes.tar.gz", 3, Stage::BeforeUpgrade, &["data/kv.txt", "content.txt"]);
+}
+
+#[test]
+#[ignore = "slow"]
+fn cluster_of_the_fourth_release_keeps_everything_after_the_upgrade() {
+    check_fourth("data/nodes.tar.gz", 3, Stage::AfterUpgrade, &["data/kv.txt", "content.txt"]);
+}
+
+#[test]
+fn standby_of_the_fourth_release_is_promoted() {
+    let transcripts = ["data/standby.txt", "content.txt"];
+    check_fourth("data/standby.tar.gz", 1, Stage::BeforeUpgrade, &transcripts);
+}
+
+#[test]
+#[ignore = "slow"]
+fn standby_of_the_fourth_release_is_promoted_after_the_upgrade() {
+    let transcripts = ["data/standby.txt", "content.txt"];
+    check_fourth("data/standby.tar.gz", 1, Stage::AfterUpgrade, &transcripts);
+}
+
+#[test]
+fn keys_that_the_fourth_release_wrote_while_time_lagged_do_not_expire_early() {
+    for stage in [Stage::BeforeUpgrade, Stage::AfterUpgrade] {
+        check_fourth("lagged/node.tar.gz", 1, stage, &["lagged/kv.txt"]);
+    }
+}
+
+/// A node treats an unreadable `ACCESS` as missing and recovers, so the tests above would not notice.
+#[test]
+fn access_file_of_the_fourth_release_is_read() {
+    let cluster = Cluster::builder(1).prepare();
+    unpack(&FOURTH.fixtures().join("data/nodes.tar.gz"), &cluster);
+    let vfs = Arc::new(OsVfs::new(cluster.data_dir(0)).unwrap());
+    let options = OpenOptions::new("kv", NodeId(1), Incarnation(1));
+    let identity = kv_storage::open(vfs.clone(), options).unwrap().recovered.identity;
+
+    let access = kv_storage::access::begin(&*vfs, &identity, true).unwrap().unwrap();
+    assert!(access.is_backup_role("backups") && !access.is_backup_role("patroni"));
+    assert!(access.named("job").unwrap().1.tokens.contains_key("nightly"));
 }

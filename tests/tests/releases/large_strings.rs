@@ -1,24 +1,17 @@
-//! No tool of this release or of 0.3.0 can tell that a string is stored in chunks.
+//! No tool of this release or of an earlier one can tell that a string is stored in chunks.
 
 use std::process::{Command, Output};
 
 use kv_tests::build;
 use kv_tests::cluster::Cluster;
-use kv_tests::release::{self, Release};
 
 #[test]
 fn tools_read_chunked_strings() {
     check(build::kv);
 }
 
-#[test]
-fn tools_of_the_third_release_read_chunked_strings() {
-    let Some(old) = Release::build(release::THIRD) else { return };
-    check(|| old.kv());
-}
-
-fn check(program: impl Fn() -> Command) {
-    let cluster = Cluster::raised(1);
+pub(super) fn check(program: impl Fn() -> Command) {
+    let cluster = Cluster::start(1);
     let kv = |line: &str| -> String {
         let mut command: Command = program();
         command.current_dir(cluster.path("")).args(["--endpoints", &cluster.endpoints()]);

@@ -9,7 +9,7 @@ use kv_core::id::{Incarnation, LogId, NodeId, ShardId};
 use kv_core::storage::Entry;
 use kv_storage::OpenOptions;
 use kv_storage::vfs::SimDisk;
-use kv_tests::release::{Pinned, SECOND, THIRD};
+use kv_tests::release::{FOURTH, Pinned, SECOND, THIRD};
 
 #[test]
 fn entries_of_the_second_release_lead_to_the_same_states() {
@@ -24,6 +24,21 @@ fn entries_of_the_third_release_lead_to_the_same_states() {
 #[test]
 fn membership_changes_place_replicas_as_in_the_third_release() {
     check(THIRD, "placement.txt", 500);
+}
+
+#[test]
+fn entries_of_the_fourth_release_lead_to_the_same_states() {
+    check(FOURTH, "log.txt", 500);
+}
+
+#[test]
+fn entries_with_a_lag_and_a_long_pause_lead_to_the_same_states_as_in_the_fourth_release() {
+    check(FOURTH, "lagged/log.txt", 100);
+}
+
+#[test]
+fn zones_place_replicas_as_in_the_fourth_release() {
+    check(FOURTH, "placement.txt", 500);
 }
 
 #[track_caller]

@@ -5,8 +5,13 @@ mod data;
 #[allow(clippy::all, deprecated, reason = "it stays as it was written")]
 #[path = "../../fixtures/r0/client.rs"]
 mod first_client;
+#[allow(clippy::all, deprecated, reason = "it stays as it was written")]
+#[path = "../../fixtures/r3/client.rs"]
+mod fourth_client;
 mod large_strings;
+mod last_binaries;
 mod log;
+mod older_binaries;
 mod script;
 #[allow(clippy::all, deprecated, reason = "it stays as it was written")]
 #[path = "../../fixtures/r1/client.rs"]
@@ -19,13 +24,55 @@ mod transcript;
 mod upgrade;
 
 use std::fmt::Debug;
+use std::process::Output;
 
-use kv_tests::cluster::Cluster;
+use kv_tests::cluster::{Builder, Cluster};
+use kv_tests::release::Release;
 use kv_tests::wait;
 
 fn bytes(hex: &str) -> Vec<u8> {
     let digits = |at: usize| u8::from_str_radix(&hex[at..at + 2], 16).unwrap();
     (0..hex.len()).step_by(2).map(digits).collect()
+}
+
+/// Describes a cluster that an old release will create.
+fn builder_of(old: &Release, node_count: usize) -> Builder {
+    Cluster::builder(node_count).level(old.pinned.initial_level())
+}
+
+/// Starts a cluster of an old release, at the highest level that it knows.
+fn start_old(old: &Release, node_count: usize) -> Cluster {
+    let mut cluster = builder_of(old, node_count).prepare();
+    for at in 0..node_count {
+        cluster.start_with(at, old.kv_node(&cluster.command(at)));
+    }
+    cluster.wait_until_ready();
+    if old.pinned.initial_level() < old.pinned.level {
+        cluster.kv("cluster upgrade").succeeds();
+    }
+    cluster
+}
+
+/// Starts the only node with the frontends of 0.2.0. With `--etcd`, it would create the keyspace `kv.system`, which
+/// the transcripts of that release do not list.
+fn start_without_etcd(cluster: &mut Cluster) {
+    let ports = cluster.ports(0);
+    let mut command = cluster.command(0);
+    for (option, port) in
+        [("--redis", ports.redis), ("--http", ports.http), ("--admin", ports.admin)]
+    {
+        command.args([option, &format!("127.0.0.1:{port}")]);
+    }
+    cluster.start_with(0, command);
+    cluster.wait_until_ready();
+}
+
+/// The standard error of a command, if it has failed.
+fn result_of(output: &Output) -> Result<(), String> {
+    if output.status.success() {
+        return Ok(());
+    }
+    Err(String::from_utf8_lossy(&output.stderr).into_owned())
 }
 
 /// The pinned programs do not repeat a transaction that a change of leader aborts, though leaders move in a new
@@ -49,7 +96,7 @@ fn run_despite<E: Debug>(disturbances: &[&str], run: impl Fn() -> Result<(), E>)
 #[test]
 fn program_written_for_the_first_release_does_the_same() {
     run_undisturbed(|| {
-        let mut cluster = Cluster::ready();
+        let mut cluster = Cluster::start(3);
         let endpoints: Vec<_> = (0..3).map(|at| cluster.address(at)).collect();
         let newcomer = cluster.start_another(false);
         wait::until("the newcomer answers", || cluster.status(newcomer));
@@ -60,7 +107,7 @@ fn program_written_for_the_first_release_does_the_same() {
 #[test]
 fn program_written_for_the_second_release_does_the_same() {
     run_undisturbed(|| {
-        let cluster = Cluster::raised(3);
+        let cluster = Cluster::start(3);
         let endpoints: Vec<String> = (0..3).map(|at| cluster.address(at)).collect();
         second_client::run(&endpoints)
     });
@@ -69,7 +116,15 @@ fn program_written_for_the_second_release_does_the_same() {
 #[test]
 fn program_written_for_the_third_release_does_the_same() {
     run_undisturbed(|| {
-        let cluster: Cluster = secure::start(1, None).cluster;
+        let cluster = secure::start(1, None);
         third_client::run(&[cluster.address(0)], &cluster.path("certs"), secure::ROOT_PASSWORD)
+    });
+}
+
+#[test]
+fn program_written_for_the_fourth_release_does_the_same() {
+    run_undisturbed(|| {
+        let cluster = Cluster::start(1);
+        fourth_client::run(&[cluster.address(0)])
     });
 }

@@ -4,90 +4,114 @@
 
 use std::process::Command;
 
-use kv_core::level::Level;
 use kv_tests::cluster::Cluster;
-use kv_tests::doors::Doors;
-use kv_tests::release::{FIRST, Pinned, Release, SECOND, THIRD};
+use kv_tests::release::{FIRST, FOURTH, Pinned, SECOND, THIRD};
 use kv_tests::{build, ports};
 
-use super::secure;
-use super::transcript::{check, check_with_ports};
+use super::transcript::{check, check_with_tools};
+use super::{secure, start_without_etcd};
+
+fn with_redis_and_http() -> Cluster {
+    let mut cluster = Cluster::builder(1).prepare();
+    start_without_etcd(&mut cluster);
+    cluster
+}
+
+fn with_frontends() -> Cluster {
+    Cluster::builder(1).frontends().start()
+}
 
 #[test]
 fn commands_of_the_first_release_answer_as_ever() {
-    check(&FIRST.fixtures().join("kv.txt"), &Cluster::ready(), &[]);
+    check(FIRST, "kv.txt", &Cluster::start(3));
 }
 
 #[test]
 fn commands_of_the_second_release_answer_as_ever() {
-    check(&SECOND.fixtures().join("kv.txt"), &Cluster::raised(3), &[]);
-}
-
-/// The machine that runs a script may get the new `kv` long before the nodes are upgraded.
-#[test]
-fn commands_answer_as_ever_from_the_nodes_of_their_release() {
-    for (pinned, name) in [(FIRST, "kv.txt"), (SECOND, "kv.txt"), (SECOND, "files/exports.txt")] {
-        let Some(old) = Release::build(pinned) else { return };
-        let mut cluster: Cluster = Cluster::prepare(3);
-        for at in 0..3 {
-            let command: Command = old.kv_node(&cluster.command(at));
-            cluster.start_with(at, command);
-        }
-        cluster.wait_until_ready();
-        if pinned.level > Level::FIRST {
-            let output = cluster.kv(&["cluster", "upgrade"], "");
-            assert!(output.status.success(), "{output:?}");
-        }
-        let variables = [("FIXTURES", pinned.fixtures().display().to_string())];
-        check(&pinned.fixtures().join(name), &cluster, &variables);
-    }
+    check(SECOND, "kv.txt", &Cluster::start(3));
 }
 
 #[test]
+#[ignore = "needs curl and redis-cli"]
 fn routes_of_the_second_release_answer_as_ever() {
-    check_with_ports(SECOND, "http.txt", &Doors::start(1));
+    check_with_tools(SECOND, "http.txt", &with_redis_and_http());
 }
 
 #[test]
+#[ignore = "needs curl and redis-cli"]
 fn redis_port_of_the_second_release_answers_as_ever() {
-    check_with_ports(SECOND, "redis.txt", &Doors::start(1));
+    check_with_tools(SECOND, "redis.txt", &with_redis_and_http());
 }
 
 #[test]
+#[ignore = "needs curl and redis-cli"]
 fn backups_of_the_second_release_are_restored() {
-    check_with_ports(SECOND, "files/backups.txt", &Doors::start(1));
+    check_with_tools(SECOND, "files/backups.txt", &with_redis_and_http());
 }
 
 #[test]
 fn exports_of_the_second_release_are_read_and_written_as_ever() {
-    let variables = [("FIXTURES", SECOND.fixtures().display().to_string())];
-    check(&SECOND.fixtures().join("files/exports.txt"), &Cluster::raised(1), &variables);
+    check(SECOND, "files/exports.txt", &Cluster::start(1));
 }
 
 #[test]
+#[ignore = "needs curl and redis-cli"]
 fn commands_of_the_third_release_give_the_same_output() {
-    check_with_ports(THIRD, "kv.txt", &secure::start(1, None));
+    check_with_tools(THIRD, "kv.txt", &secure::start(1, None));
 }
 
 #[test]
-fn commands_give_the_same_output_with_nodes_of_the_third_release() {
-    let Some(old) = Release::build(THIRD) else { return };
-    check_with_ports(THIRD, "kv.txt", &secure::start(1, Some(&old)));
-    check_with_ports(THIRD, "files/backups.txt", &secure::start(1, Some(&old)));
-}
-
-#[test]
+#[ignore = "needs curl and redis-cli"]
 fn http_and_redis_apis_of_the_third_release_give_the_same_responses() {
-    let doors = Doors::start(1);
-    check_with_ports(THIRD, "http.txt", &doors);
-    check_with_ports(THIRD, "redis.txt", &doors);
+    let cluster = with_frontends();
+    check_with_tools(THIRD, "http.txt", &cluster);
+    check_with_tools(THIRD, "redis.txt", &cluster);
 }
 
 #[test]
+#[ignore = "needs curl and redis-cli"]
 fn backups_of_the_third_release_are_restored_with_users_and_indexes() {
-    let doors: Doors = secure::start(1, None);
-    check_with_ports(THIRD, "files/backups.txt", &doors);
-    check_with_ports(THIRD, "content.txt", &doors);
+    let cluster = secure::start(1, None);
+    check_with_tools(THIRD, "files/backups.txt", &cluster);
+    check_with_tools(THIRD, "content.txt", &cluster);
+}
+
+#[test]
+fn commands_of_the_fourth_release_give_the_same_output() {
+    check(FOURTH, "kv.txt", &Cluster::start(1));
+}
+
+#[test]
+fn surprising_behavior_of_the_fourth_release_is_kept() {
+    check(FOURTH, "kept.txt", &Cluster::start(1));
+}
+
+#[test]
+fn http_api_of_the_fourth_release_gives_the_same_responses() {
+    check(FOURTH, "http.txt", &with_frontends());
+}
+
+#[test]
+fn redis_api_of_the_fourth_release_gives_the_same_responses() {
+    let sentinel = ["--redis-sentinel", "kv", "--redis-advertise", "redis.example:6379"];
+    check(FOURTH, "redis.txt", &Cluster::builder(1).frontends().options(&sentinel).start());
+}
+
+#[test]
+fn etcd_api_of_the_fourth_release_gives_the_same_responses() {
+    check(FOURTH, "etcd.txt", &with_frontends());
+}
+
+#[test]
+fn backup_and_change_files_of_the_fourth_release_are_restored() {
+    let cluster = with_frontends();
+    check(FOURTH, "files/backups.txt", &cluster);
+    check(FOURTH, "content.txt", &cluster);
+}
+
+#[test]
+fn backups_that_the_fourth_release_took_while_time_lagged_are_restored() {
+    check(FOURTH, "lagged/backups.txt", &with_frontends());
 }
 
 #[test]
@@ -98,6 +122,11 @@ fn options_of_the_second_release_are_known() {
 #[test]
 fn options_of_the_third_release_are_known() {
     check_options(THIRD, 50);
+}
+
+#[test]
+fn options_of_the_fourth_release_are_known() {
+    check_options(FOURTH, 20);
 }
 
 /// An option may become a hidden alias, so the test does not look into the help.

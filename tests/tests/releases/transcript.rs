@@ -1,14 +1,16 @@
-//! Transcripts: commands of a shell with their standard output and exit codes. The head of
-//! `tests/fixtures/r0/kv.txt` describes the format.
+//! Transcripts: shell commands with their standard output and exit codes. The head of `tests/fixtures/r0/kv.txt`
+//! describes the format, and `tests/fixtures/r3/README.md` the steps that start with `@`.
 
-use std::io::Write as _;
+use std::fs;
+use std::io::{BufRead as _, BufReader};
 use std::path::Path;
-use std::process::{Command, Stdio};
+use std::process::Command;
 
-use kv_tests::cluster::Cluster;
-use kv_tests::doors::Doors;
+use kv_tests::cluster::{Cluster, Ports};
+use kv_tests::redis::Connection;
 use kv_tests::release::Pinned;
-use kv_tests::{build, ports};
+use kv_tests::run::{Printed, Run};
+use kv_tests::{build, http, ports, require, wait};
 use serde_json::Value as Json;
 
 /// The words that transcripts have beside the programs. `redis-cli` adds the time of a slow command.
@@ -16,7 +18,11 @@ const FUNCTIONS: &str = r#"
     http() { curl --silent --noproxy '*' --write-out '\n%{http_code}\n' "$@" | grep -av '^$'; }
     redis() { redis-cli --no-raw ${KV_TLS_CA:+--tls --cacert "$KV_TLS_CA"} -p "$REDIS" "$@" | grep -v '^([0-9.]*s)$'; }
     kv_as() { KV_TOKEN= KV_PASSWORD="password of $1" kv --user "$@"; }
+    member() { grep -o "\"$1\":\"[^\"]*\"" response | head -n 1 | cut -d '"' -f 4; }
 "#;
+
+/// As the last expected line of a response: the rest, such as an endless stream, is not read.
+const MORE: &str = "...";
 
 /// A command with what is expected of it.
 #[derive(Debug, Default)]
@@ -85,65 +91,151 @@ fn version_in(output: &str) -> Option<String> {
     numbers.rfind(|number| number.len() >= 15).map(str::to_owned)
 }
 
-/// Runs a transcript against a cluster, with further variables for the shell.
+/// The state that the steps of one transcript share.
+struct Session<'a> {
+    cluster: &'a Cluster,
+    /// The node whose frontends get the requests.
+    at: usize,
+    variables: Vec<(&'a str, String)>,
+    directory: &'a Path,
+    redis: Option<Connection>,
+}
+
+impl Session<'_> {
+    fn shell(&self, script: &str) -> Run {
+        let search_path =
+            format!("{}:{}", build::directory().display(), std::env::var("PATH").unwrap());
+        let mut command = Command::new("sh");
+        command.arg("-c").arg(format!("{FUNCTIONS}{script}")).current_dir(self.directory);
+        command.env("PATH", search_path).env("KV_ENDPOINTS", self.cluster.endpoints());
+        command.env("XDG_CONFIG_HOME", self.directory).envs(&self.cluster.kv_env);
+        command.env_remove("KV_KEYSPACE").envs(self.variables.iter().cloned());
+        Run::new(command)
+    }
+
+    /// Sends the request of a step that starts with `@`, and returns the lines of the response.
+    fn request(&mut self, words: &str, input: &str, lines_max: usize) -> String {
+        // The shell does the quoting and the substitutions.
+        let expanded = self.shell(&format!("printf '%s\\0' {words}")).succeeds().stdout;
+        let words: Vec<&str> = expanded.split_terminator('\0').collect();
+        let Ports { http, admin, etcd, .. } = self.cluster.ports(self.at);
+        let send = |port, request: String, args| send_http(port, &request, args, input, lines_max);
+        let response = match &words[..] {
+            ["redis", command @ ..] => {
+                let connection = self.redis.get_or_insert_with(|| self.cluster.redis(self.at));
+                let reply = connection.ask(command);
+                if reply.is_empty() { "(empty)".to_owned() } else { reply.join(" ") }
+            }
+            ["http", method, path, args @ ..] => send(http, format!("{method} {path}"), args),
+            ["admin", method, path, args @ ..] => send(admin, format!("{method} {path}"), args),
+            ["etcd", call, args @ ..] => send(etcd, format!("POST /v3/{call}"), args),
+            _ => panic!("unknown step: {words:?}"),
+        };
+        fs::write(self.directory.join("response"), &response).unwrap();
+        response
+    }
+}
+
+/// Returns the status, followed by the lines of the body that are not empty. An argument is the body if it is a JSON
+/// object, and otherwise a header.
+fn send_http(port: u16, request: &str, args: &[&str], input: &str, lines_max: usize) -> String {
+    let (json, headers): (Vec<&str>, Vec<&str>) = args.iter().partition(|arg| arg.starts_with('{'));
+    let headers: String = headers.iter().flat_map(|header| [header, "\r\n"]).collect();
+    let body = json.first().copied().unwrap_or_else(|| input.trim_end_matches('\n'));
+    let stream = http::send(("127.0.0.1", port), request, &headers, body.as_bytes()).unwrap();
+    stream.set_read_timeout(Some(wait::PATIENCE)).unwrap();
+
+    let mut lines = BufReader::new(stream).lines().map(Result::unwrap);
+    let status = lines.next().unwrap().split(' ').nth(1).unwrap().to_owned();
+    let body = lines.skip_while(|header| !header.is_empty()).filter(|line| !line.is_empty());
+    let response: Vec<String> = [status].into_iter().chain(body).take(lines_max).collect();
+    response.join("\n")
+}
+
 #[track_caller]
-pub(super) fn check(path: &Path, cluster: &Cluster, variables: &[(&str, String)]) {
-    let steps = steps(&std::fs::read_to_string(path).unwrap());
+fn run(path: &Path, cluster: &Cluster, at: usize, variables: Vec<(&str, String)>) {
+    let steps = steps(&fs::read_to_string(path).unwrap());
     assert!(steps.len() > 3, "the commands are found");
     let nobody = format!("127.0.0.1:{}", ports::free(1)[0]);
-    let search_path =
-        format!("{}:{}", build::directory().display(), std::env::var("PATH").unwrap());
-    let dir = tempfile::tempdir().unwrap();
+    let directory = tempfile::tempdir().unwrap();
+    let mut session = Session { cluster, at, variables, directory: directory.path(), redis: None };
     let mut version = String::new();
-    for step in steps {
+    for mut step in steps {
         let filled = |text: &str| text.replace("{version}", &version).replace("{nobody}", &nobody);
-        let mut command = Command::new("sh");
-        command.arg("-c").arg(format!("{FUNCTIONS}{}", filled(&step.command))).current_dir(&dir);
-        command.env("PATH", &search_path).env("KV_ENDPOINTS", cluster.endpoints());
-        command.env("XDG_CONFIG_HOME", dir.path()).envs(&cluster.kv_env);
-        command.env_remove("KV_KEYSPACE").envs(variables.iter().cloned());
-        command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
-        let mut child = command.spawn().unwrap();
-        // A command that does not read has perhaps ended.
-        let _ = child.stdin.take().unwrap().write_all(filled(&step.input).as_bytes());
-        let output = child.wait_with_output().unwrap();
-        let stdout = String::from_utf8(output.stdout).unwrap();
-        let stderr = String::from_utf8_lossy(&output.stderr);
-        assert_eq!(output.status.code(), Some(step.code), "{step:?}: {stdout}{stderr}");
-        let lines: Vec<_> = stdout.lines().collect();
+        let (command, input) = (filled(&step.command), filled(&step.input));
+        let printed = if let Some(words) = command.strip_prefix('@') {
+            let has_more = step.output.pop_if(|line| line == MORE).is_some();
+            let lines_max = if has_more { step.output.len() } else { usize::MAX };
+            Printed { stdout: session.request(words, &input, lines_max), stderr: String::new() }
+        } else {
+            let output = session.shell(&command).input(input).output();
+            let printed = Printed::from(&output);
+            assert_eq!(output.status.code(), Some(step.code), "{step:?}: {}", printed.all());
+            printed
+        };
+        let lines: Vec<_> = printed.stdout.lines().collect();
         let is_same = lines.len() == step.output.len()
             && step.output.iter().zip(&lines).all(|(expected, line)| fits(expected, line));
-        assert!(is_same, "{step:#?} printed\n{stdout}{stderr}");
-        version = version_in(&stdout).unwrap_or(version);
+        assert!(is_same, "{}: {step:#?} printed\n{}", path.display(), printed.all());
+        version = version_in(&printed.stdout).unwrap_or(version);
     }
 }
 
-/// Runs a transcript of a release against the ports of the first node.
+/// Runs a transcript of a release, with all nodes as the endpoints of `kv`.
 #[track_caller]
-pub(super) fn check_with_ports(release: Pinned, name: &str, doors: &Doors) {
+pub(super) fn check(release: Pinned, name: &str, cluster: &Cluster) {
+    check_with(release, name, cluster, &[]);
+}
+
+/// Like [`check`], with more environment variables.
+#[track_caller]
+pub(super) fn check_with(
+    release: Pinned,
+    name: &str,
+    cluster: &Cluster,
+    variables: &[(&str, String)],
+) {
+    let mut all = vec![("FIXTURES", release.fixtures().display().to_string())];
+    all.extend_from_slice(variables);
+    run(&release.fixtures().join(name), cluster, 0, all);
+}
+
+/// Runs a transcript of a release that uses `curl` and `redis-cli`, against the first node.
+#[track_caller]
+pub(super) fn check_with_tools(release: Pinned, name: &str, cluster: &Cluster) {
+    require_tools();
     let variables = [("FIXTURES", release.fixtures().display().to_string())];
-    check_at_node(&release.fixtures().join(name), doors, 0, &variables);
+    check_at_node(&release.fixtures().join(name), cluster, 0, &variables);
 }
 
-/// Runs a transcript that needs `curl`, `redis-cli` and the ports of one node. It is skipped where these
-/// programs are missing, but not if `CI` is set.
+/// A missing tool would only show as missing output, because the functions pipe theirs.
 #[track_caller]
-pub(super) fn check_at_node(path: &Path, doors: &Doors, at: usize, variables: &[(&str, String)]) {
-    if !["curl", "redis-cli"].into_iter().all(crate::observed::has) {
-        return;
-    }
-    let authority: Option<&String> = doors.cluster.kv_env.get("KV_TLS_CA");
-    let scheme: &str = if authority.is_some() { "https" } else { "http" };
-    let mut all: Vec<(&str, String)> = vec![
-        ("KV_ENDPOINTS", doors.cluster.address(at)),
-        ("REDIS", doors.redis[at].to_string()),
-        ("KV", format!("{scheme}://127.0.0.1:{}/v1", doors.http[at])),
-        ("ADMIN", format!("{scheme}://127.0.0.1:{}", doors.admin[at])),
-        ("CERTS", doors.cluster.path("certs").display().to_string()),
+pub(super) fn require_tools() {
+    require("curl");
+    require("redis-cli");
+}
+
+/// Runs a transcript whose clients all connect to one node.
+#[track_caller]
+pub(super) fn check_at_node(
+    path: &Path,
+    cluster: &Cluster,
+    at: usize,
+    variables: &[(&str, String)],
+) {
+    let authority = cluster.kv_env.get("KV_TLS_CA");
+    let scheme = if authority.is_some() { "https" } else { "http" };
+    let Ports { redis, http, admin, .. } = cluster.ports(at);
+    let mut all = vec![
+        ("KV_ENDPOINTS", cluster.address(at)),
+        ("REDIS", redis.to_string()),
+        ("KV", format!("{scheme}://127.0.0.1:{http}/v1")),
+        ("ADMIN", format!("{scheme}://127.0.0.1:{admin}")),
+        ("CERTS", cluster.path("certs").display().to_string()),
     ];
     all.extend(authority.map(|file| ("CURL_CA_BUNDLE", file.clone())));
     all.extend_from_slice(variables);
-    check(path, &doors.cluster, &all);
+    run(path, cluster, at, all);
 }
 
 #[test]

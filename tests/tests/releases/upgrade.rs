@@ -7,7 +7,7 @@
 //! follow, or an old node harms data that it cannot read.
 
 use std::io::Write as _;
-use std::process::{Command, Output, Stdio};
+use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread;
 
@@ -16,13 +16,13 @@ use kv_core::level::Level;
 use kv_core::machine::CHECKPOINT_ENTRIES;
 use kv_core::op::{Row, Value};
 use kv_tests::cluster::Cluster;
-use kv_tests::doors::Doors;
 use kv_tests::process::Process;
 use kv_tests::recorder::Recorder;
-use kv_tests::release::{self, Pinned, Release};
-use kv_tests::{Scale, build, content, wait, workspace_root};
+use kv_tests::release::{Pinned, Release};
+use kv_tests::run::Run;
+use kv_tests::{build, content, wait, workspace_root};
 
-use super::{LEADER_CHANGED, run_despite, run_undisturbed, secure, transcript};
+use super::{builder_of, result_of, secure, transcript};
 
 const NODES: usize = 3;
 /// Few, so that each has many entries: replicas compare their states every so many of them.
@@ -99,41 +99,37 @@ fn pour(cluster: &Cluster, round: &str) {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Security {
+pub(super) enum Security {
     None,
     TlsAndUsers,
 }
 
 /// A cluster that was created by an old release.
 struct Upgrade<'a> {
-    doors: Doors,
+    cluster: Cluster,
     old: &'a Release,
     security: Security,
 }
 
 impl<'a> Upgrade<'a> {
     fn start(old: &'a Release, security: Security) -> Self {
-        let count = u16::try_from(NODES).unwrap();
-        let doors: Doors = match security {
-            Security::None => Doors::prepare(count),
-            Security::TlsAndUsers => secure::prepare(count, Some(old)),
+        let builder = builder_of(old, NODES).options(&["--shards", &SHARDS.to_string()]);
+        let cluster = match security {
+            Security::None if old.pinned.level >= Level::ETCD => builder.frontends().prepare(),
+            Security::None => builder.prepare(),
+            Security::TlsAndUsers => secure::prepare(builder, Some(old)),
         };
-        let mut this = Self { doors, old, security };
-        (0..NODES).for_each(|at| this.doors.cluster.start_with(at, this.old_node(at)));
+        let mut this = Self { cluster, old, security };
+        (0..NODES).for_each(|at| this.cluster.start_with(at, this.old_node(at)));
         match security {
-            Security::None => this.doors.cluster.wait_until_ready(),
-            Security::TlsAndUsers => secure::add_root(&mut this.doors.cluster, Some(old)),
+            Security::None => this.cluster.wait_until_ready(),
+            Security::TlsAndUsers => secure::add_root(&mut this.cluster, Some(old)),
         }
         this
     }
 
     fn new_node(&self, at: usize) -> Command {
-        let mut command: Command = match self.security {
-            Security::None => self.doors.cluster.command(at),
-            Security::TlsAndUsers => secure::command(&self.doors, at),
-        };
-        command.args(["--shards", &SHARDS.to_string()]);
-        command
+        self.cluster.command(at)
     }
 
     fn old_node(&self, at: usize) -> Command {
@@ -142,18 +138,21 @@ impl<'a> Upgrade<'a> {
 
     /// Stops a node, and starts it by `command`.
     fn exchange(&mut self, at: usize, command: Command) {
-        self.doors.cluster.stop(at);
-        self.doors.cluster.start_with(at, command);
-        self.doors.cluster.wait_until_ready();
+        self.cluster.stop(at);
+        self.cluster.start_with(at, command);
+        self.cluster.wait_until_ready();
     }
 
-    /// Every node accepts the credentials that the old release stored, and enforces their permissions.
-    fn check_logins(&self) {
-        if self.security == Security::TlsAndUsers {
-            let path = workspace_root().join("tests/tests/releases/logins.txt");
-            let variables = [("OLD_KV", self.old.kv().get_program().display().to_string())];
-            (0..NODES).for_each(|at| transcript::check_at_node(&path, &self.doors, at, &variables));
-        }
+    /// Checks what the load does not use, through each node in turn.
+    fn check_each_node(&self) {
+        let name = match self.security {
+            Security::TlsAndUsers => "logins.txt",
+            Security::None if self.old.pinned.level >= Level::ETCD => "frontends.txt",
+            Security::None => return,
+        };
+        let path = workspace_root().join("tests/tests/releases").join(name);
+        let variables = [("OLD_KV", self.old.kv().get_program().display().to_string())];
+        (0..NODES).for_each(|at| transcript::check_at_node(&path, &self.cluster, at, &variables));
     }
 
     /// False until this tree adds a level to that of the last release.
@@ -166,17 +165,17 @@ impl<'a> Upgrade<'a> {
         for at in 0..NODES {
             self.exchange(at, self.new_node(at));
             load.goes_on("writes while the releases differ");
-            self.check_logins();
+            self.check_each_node();
             if at == 0 {
-                pour(&self.doors.cluster, "one new node");
+                pour(&self.cluster, "one new node");
                 self.exchange(at, self.old_node(at));
                 load.goes_on("writes after one node went back");
-                self.check_logins();
+                self.check_each_node();
                 self.exchange(at, self.new_node(at));
             } else if at == 1 {
-                pour(&self.doors.cluster, "one old node");
+                pour(&self.cluster, "one old node");
                 if self.needs_raise() {
-                    let said = ask_for_upgrade(&self.doors.cluster, &[], 2);
+                    let said = ask_for_upgrade(&self.cluster, &[], 2);
                     assert!(
                         said.contains("n3") && said.contains(self.old.pinned.version),
                         "{said}"
@@ -188,7 +187,7 @@ impl<'a> Upgrade<'a> {
     }
 
     fn raise(&self, load: &Load) {
-        let cluster: &Cluster = &self.doors.cluster;
+        let cluster: &Cluster = &self.cluster;
         if self.needs_raise() {
             let said = ask_for_upgrade(cluster, &["--check"], 0);
             assert!(said.contains("every member is ready"), "{said}");
@@ -198,7 +197,7 @@ impl<'a> Upgrade<'a> {
                 "{said}"
             );
             load.goes_on("writes after the raise");
-            self.check_logins();
+            self.check_each_node();
         }
         pour(cluster, "raised");
         let said = ask_for_upgrade(cluster, &[], 0);
@@ -207,48 +206,34 @@ impl<'a> Upgrade<'a> {
 
     /// After the raise an old node refuses to start, and changes nothing.
     fn try_downgrade(&mut self, load: &Load) {
-        self.doors.cluster.stop(0);
-        let dir = self.doors.cluster.data_dir(0);
+        self.cluster.stop(0);
+        let dir = self.cluster.data_dir(0);
         let before = content(&dir);
         let output = self.old_node(0).stdin(Stdio::null()).output().unwrap();
         let said = String::from_utf8_lossy(&output.stderr).into_owned();
         let reason: String = match self.old.pinned.level {
             Level::FIRST => "format version 4".to_owned(),
-            _ => format!("the data have {}", Level::NEWEST),
+            // The releases word this differently, but all name the level that they found.
+            _ => Level::NEWEST.to_string(),
         };
         assert!(!output.status.success() && said.contains(&reason), "{said}");
         assert!(content(&dir) == before, "it has changed the data");
         let mut doctor = build::kv_node();
         doctor.args(["doctor", "--skip-probe", "--data-dir"]).arg(dir);
         assert!(doctor.output().unwrap().status.success(), "nothing is wrong");
-        self.doors.cluster.start_with(0, self.new_node(0));
-        self.doors.cluster.wait_until_ready();
+        self.cluster.start_with(0, self.new_node(0));
+        self.cluster.wait_until_ready();
         load.goes_on("writes after a refused start");
     }
 }
 
-#[test]
-fn nodes_of_the_first_release_are_exchanged_one_by_one_under_load() {
-    exchange_under_load(release::FIRST, Security::None);
-}
-
-#[test]
-fn nodes_of_the_second_release_are_exchanged_one_by_one_under_load() {
-    exchange_under_load(release::SECOND, Security::None);
-}
-
-#[test]
-fn nodes_of_the_third_release_are_exchanged_one_by_one_with_tls_and_users() {
-    exchange_under_load(release::THIRD, Security::TlsAndUsers);
-    if Scale::from_env() == Scale::Full {
-        exchange_under_load(release::THIRD, Security::None);
+pub(super) fn exchange_under_load(pinned: Pinned, security: Security) {
+    if security == Security::TlsAndUsers {
+        transcript::require_tools();
     }
-}
-
-fn exchange_under_load(pinned: Pinned, security: Security) {
-    let Some(old) = Release::build(pinned) else { return };
+    let old = Release::build(pinned);
     let mut upgrade = Upgrade::start(&old, security);
-    let cluster: &Cluster = &upgrade.doors.cluster;
+    let cluster: &Cluster = &upgrade.cluster;
     let (endpoints, kv_env) = (cluster.endpoints(), cluster.kv_env.clone());
     let kv = |args: &[&str]| {
         let mut command = old.kv();
@@ -270,6 +255,10 @@ fn exchange_under_load(pinned: Pinned, security: Security) {
         set_up("role grant shop write default --prefix cart/");
         set_up("user add ann --role shop --password-file password");
     }
+    if pinned.level >= Level::ZONES {
+        (1..=NODES).for_each(|id| set_up(&format!("cluster set-zone n{id} zone-{id}")));
+        set_up("cluster prefer-zone zone-2");
+    }
     let watch: Option<Process> = (pinned.level >= Level::INDEXES).then(|| {
         set_up("index create by-number --prefix left --path $:integer");
         set_up("feed on");
@@ -280,7 +269,7 @@ fn exchange_under_load(pinned: Pinned, security: Security) {
     let (load, recorder) = (Load::default(), Recorder::default());
     thread::scope(|scope| {
         for _ in 0..RECORDED_CLIENTS {
-            let client = upgrade.doors.cluster.client();
+            let client = upgrade.cluster.client();
             let (load, recorder) = (&load, &recorder);
             scope.spawn(move || recorder.run(&client, &["x", "y", "z"], &load.is_over));
         }
@@ -310,13 +299,15 @@ fn exchange_under_load(pinned: Pinned, security: Security) {
         load.is_over.store(true, Ordering::Relaxed);
         ended.unwrap_or_else(|panic| std::panic::resume_unwind(panic));
     });
-    let cluster: &mut Cluster = &mut upgrade.doors.cluster;
+    let cluster: &mut Cluster = &mut upgrade.cluster;
     check(cluster, &load);
     if is_typed {
         check_typed(cluster, &load);
     }
     if let Some(watch) = watch {
         check_index_and_watch(cluster, &load, &watch);
+    }
+    if (Level::INDEXES..Level::JSON_V2).contains(&pinned.level) {
         check_new_column_types(cluster, kv);
     }
     assert_eq!(recorder.failed_count(), 0, "a restart costs time and no operation");
@@ -327,11 +318,7 @@ fn exchange_under_load(pinned: Pinned, security: Security) {
 /// Runs `kv cluster upgrade`, and returns what it says.
 #[track_caller]
 fn ask_for_upgrade(cluster: &Cluster, args: &[&str], code: i32) -> String {
-    let output = cluster.kv(&[&["cluster", "upgrade"], args].concat(), "");
-    let said = [output.stdout, output.stderr].concat();
-    let said = String::from_utf8_lossy(&said).into_owned();
-    assert_eq!(output.status.code(), Some(code), "{said}");
-    said
+    cluster.kv("cluster upgrade").args(args).exits(code).all()
 }
 
 /// Everything that was acknowledged is there, and no node has found anything wrong.
@@ -369,27 +356,23 @@ fn check_typed(cluster: &Cluster, load: &Load) {
 
 /// A client of 0.3.0 cannot decode an index with the column types of level 3. It keeps working, and cannot violate it.
 fn check_new_column_types(cluster: &Cluster, old_kv: impl Fn(&[&str]) -> Command) {
-    let run = |line: &str| crate::indexes::kv(cluster, line, "", 0);
+    let run = |line: &str| cluster.kv(line).succeeds();
     run("put id/1 7.0");
     run("index create by-id --prefix id/ --path $:integer-v2 --unique");
     run("index create by-name --prefix name/ --path $:text --unique");
-    let old = |line: &str| old_kv(&line.split(' ').collect::<Vec<&str>>()).output().unwrap();
-    let rejected: Output = old("put id/2 7");
-    assert!(
-        String::from_utf8_lossy(&rejected.stderr).contains("upgrade it to 0.4.0"),
-        "{rejected:?}"
-    );
+    let old = |line: &str| Run::new(old_kv(&[])).line(line);
+    let rejected = result_of(&old("put id/2 7").output()).unwrap_err();
+    assert!(rejected.contains("upgrade it to 0.4.0"), "{rejected}");
     for line in ["put name/1 \"a\"", "index find by-name a", "delete id/1"] {
-        result_of(&old(line)).expect(line);
+        old(line).succeeds();
     }
 }
 
 /// The index has only the last value, and a watch that ran throughout saw every write once, in order.
 fn check_index_and_watch(cluster: &Cluster, load: &Load, watch: &Process) {
     let last: u64 = load.pair.load(Ordering::Relaxed);
-    let found: Output =
-        cluster.kv(&[], &format!("index find by-number\nindex find by-number {last}\n"));
-    assert_eq!(found.stdout, b"left\nleft\n", "{found:?}");
+    let lookups = format!("index find by-number\nindex find by-number {last}\n");
+    assert_eq!(cluster.kv("").input(lookups).succeeds().stdout, "left\nleft\n");
     let last: u64 = load.single.load(Ordering::Relaxed);
     let seen: Vec<u64> = wait::until("the watch reaches the last write", || {
         let value = |line: &str| line.split_once("\tput\tsingle\t")?.1.parse().ok();
@@ -397,109 +380,4 @@ fn check_index_and_watch(cluster: &Cluster, load: &Load, watch: &Process) {
         seen.contains(&last).then_some(seen)
     });
     assert_eq!(seen, Vec::from_iter(1..=last));
-}
-
-/// A program that was compiled with the first release does everything with a cluster of this one,
-/// whatever its level is.
-#[test]
-fn program_of_the_first_release_works_before_and_after_the_raise() {
-    let Some(old) = Release::build(release::FIRST) else { return };
-    let run = |is_raised: bool| {
-        let mut cluster = Cluster::ready();
-        if is_raised {
-            ask_for_upgrade(&cluster, &[], 0);
-        }
-        let newcomer = cluster.start_another(false);
-        // Slow syncs keep shards from moving to it while the program runs.
-        if crate::observed::has("strace") {
-            cluster.slow_down_waiting(newcomer, 700);
-        }
-        wait::until("the newcomer answers", || cluster.status(newcomer));
-        let endpoints: Vec<_> = (0..NODES).map(|at| cluster.address(at)).collect();
-        let args = [endpoints.join(","), cluster.address(newcomer)];
-        let output = old.program().args(args).output().unwrap();
-        result_of(&output).map_err(|said| format!("raised: {is_raised}: {said}"))
-    };
-    // Its library ignores the answer to a join after a second, and every release refuses the repetition. The slow
-    // sync leaves 300 ms of that second, which a busy machine can take.
-    for is_raised in [false, true] {
-        run_despite(&[LEADER_CHANGED, "Refused(Member"], || run(is_raised));
-    }
-}
-
-#[test]
-fn program_of_the_second_release_works() {
-    let Some(old) = Release::build(release::SECOND) else { return };
-    run_undisturbed(|| {
-        let cluster = Cluster::raised(3);
-        result_of(&old.program().arg(cluster.endpoints()).output().unwrap())
-    });
-}
-
-#[test]
-fn program_of_the_third_release_works() {
-    let Some(old) = Release::build(release::THIRD) else { return };
-    run_undisturbed(|| {
-        let cluster: Cluster = secure::start(3, None).cluster;
-        let mut program: Command = old.program();
-        program.arg(cluster.endpoints()).arg(cluster.path("certs")).arg(secure::ROOT_PASSWORD);
-        result_of(&program.output().unwrap())
-    });
-}
-
-fn result_of(output: &Output) -> Result<(), String> {
-    if output.status.success() {
-        return Ok(());
-    }
-    Err(String::from_utf8_lossy(&output.stderr).into_owned())
-}
-
-#[test]
-fn commands_of_the_first_two_releases_keep_indexes_right() {
-    for pinned in [release::FIRST, release::SECOND] {
-        let Some(old) = Release::build(pinned) else { return };
-        let cluster = Cluster::raised(1);
-        let script = "put u/1 '[1]'\nindex create unique --prefix u/ --path '$[0]:integer' --unique\n\
-                      index create plain --prefix p/ --path '$[0]:integer'\n";
-        assert!(cluster.kv(&[], script).status.success());
-        let file = cluster.path("txn");
-        std::fs::write(&file, "put p/2 [2]\nput u/2 [2]\n").unwrap();
-        for (args, code, said) in [
-            (&["put", "p/1", "[1]"][..], 0, "ok"),
-            (&["put", "u/1", "[1,0]"], 0, "ok"),
-            (&["put", "u/2", "[2]"], 2, "unique index 'unique'"),
-            (&["txn", "--file", file.to_str().unwrap()], 2, "unique index 'unique'"),
-            (&["delete", "u/1"], 0, "deleted"),
-        ] {
-            let output =
-                old.kv().args(["--endpoints", &cluster.endpoints()]).args(args).output().unwrap();
-            let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
-            assert!(output.status.code() == Some(code) && text.contains(said), "{args:?}: {text}");
-        }
-        assert_eq!(cluster.kv(&[], "index find plain\nindex find unique\n").stdout, b"p/1\n");
-    }
-}
-
-#[test]
-fn commands_of_the_first_release_meet_typed_keys() {
-    let Some(old) = Release::build(release::FIRST) else { return };
-    let cluster = Cluster::raised(1);
-    assert!(
-        cluster.kv(&[], "list push-back l a\nhash set h f v\nput t v --ttl 1h\n").status.success()
-    );
-    let file = cluster.path("txn");
-    std::fs::write(&file, "get t\nput u w\n").unwrap();
-    for (args, code, said) in [
-        (&["get", "l"][..], 2, "holds a list"),
-        (&["cas", "--absent", "h", "v"], 2, "holds a hash"),
-        (&["txn", "--file", file.to_str().unwrap()], 0, "v\nok\ncommitted"),
-        (&["put", "l", "s"], 0, "ok"),
-        (&["scan"], 0, "l\ts\nt\tv\nu\tw\n"),
-        (&["delete", "h"], 0, "deleted"),
-    ] {
-        let output =
-            old.kv().args(["--endpoints", &cluster.endpoints()]).args(args).output().unwrap();
-        let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
-        assert!(output.status.code() == Some(code) && text.contains(said), "{args:?}: {text}");
-    }
 }
