@@ -138,7 +138,8 @@ fn every_scenario_is_in_a_sweep() {
     let swept: BTreeSet<PathBuf> = listed.lines().map(|path| root.join(path)).collect();
     let mut scenarios = files(&root.join("sim-scenarios"), "toml");
     let fixtures = files(&root.join("tests/fixtures"), "toml");
-    let is_scenario = |path: &PathBuf| path.iter().any(|folder| folder == "scenarios");
+    // Not `scenarios/parsed`, whose goals hold only with the timing of their release.
+    let is_scenario = |path: &PathBuf| path.parent().unwrap().ends_with("scenarios");
     scenarios.extend(fixtures.into_iter().filter(is_scenario));
     assert!(scenarios.len() > 250, "the scenarios are found");
     let missing: Vec<_> = scenarios.iter().filter(|path| !swept.contains(*path)).collect();
