@@ -64,6 +64,7 @@ pub mod parse;
 mod reason;
 mod recording;
 pub mod report;
+mod sort;
 #[cfg(test)]
 #[path = "../tests/support/mod.rs"]
 mod support;

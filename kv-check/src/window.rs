@@ -24,6 +24,7 @@ use crate::object::{
     silent_part, with_rest,
 };
 use crate::report::shortened;
+use crate::sort;
 
 /// Steps of each search for a window beyond one for each call.
 const WINDOW_STEPS_MAX: u64 = 20_000;
@@ -102,7 +103,7 @@ fn limited(options: &Options) -> Options {
 pub(crate) fn of_mutex(calls: &[Call<MutexAction>], options: &Options) -> ObjectWindow {
     let mut list: Vec<usize> = (0..calls.len()).collect();
     list.retain(|place| calls[*place].completed != PENDING);
-    list.sort_by_key(|place| calls[*place].completed);
+    sort::by_key(&mut list, |place| calls[*place].completed);
     let is_bad = |places: &[usize]| {
         let end = places.iter().map(|place| calls[*place].completed).max()?;
         match search(&Mutex, &until(calls, end), &limited(options)) {

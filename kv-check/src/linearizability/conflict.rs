@@ -31,6 +31,7 @@ use crate::budget::Options;
 use crate::history::{Expect, MicroOp, Observed};
 use crate::minimal::{Bad, minimal};
 use crate::operation::{Operation, Outcome};
+use crate::sort;
 
 /// Steps of each search beyond one for each operation; conflicts are small, so few are needed.
 const STEPS_MAX: u64 = 5_000;
@@ -76,7 +77,7 @@ fn by_interest(operations: &[Operation<'_>], culprit: usize) -> Vec<usize> {
     let after = (invoked..operations.len()).filter(is_related).take(1);
     let completion = |place: usize| operations[place].completed().filter(|event| *event < cut);
     let mut completed: Vec<_> = (0..invoked).filter(|place| completion(*place).is_some()).collect();
-    completed.sort_by_key(|place| std::cmp::Reverse(completion(*place)));
+    sort::by_key(&mut completed, |place| std::cmp::Reverse(completion(*place)));
     let mut is_listed = vec![false; operations.len()];
     let first = std::iter::once(culprit).chain(before).chain(after).chain(completed);
     let all = first.chain(0..operations.len());

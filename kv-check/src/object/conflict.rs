@@ -13,6 +13,7 @@ use super::{Call, Object, PENDING};
 use crate::budget::Stop;
 use crate::decision::Decision;
 use crate::minimal::{Bad, minimal, shortest};
+use crate::sort;
 
 /// Finds a minimal conflict among calls that have no order, as early as there is one.
 pub(crate) fn conflict<O: Object>(
@@ -33,7 +34,7 @@ pub(crate) fn conflict_of<A>(
 ) -> Bad {
     let is_bad = judge(stop, decide);
     let mut list: Vec<usize> = (0..calls.len()).collect();
-    list.sort_by_key(|place| (calls[*place].completed, calls[*place].invoked));
+    sort::by_key(&mut list, |place| (calls[*place].completed, calls[*place].invoked));
     // The last call of the shortest bad part is in every conflict of that part; the others are looked
     // for near to it.
     let length = shortest(&list, &is_bad).unwrap_or(list.len());
@@ -60,13 +61,15 @@ pub(crate) fn conflict_of_groups<A>(
     };
     let end = |number: &usize| groups[*number].iter().map(|place| calls[*place].completed).max();
     let mut list: Vec<usize> = (0..groups.len()).collect();
-    list.sort_by_key(end);
+    sort::by_key(&mut list, end);
     let length = shortest(&list, |numbers| is_bad(&union(numbers))).unwrap_or(list.len());
     list.truncate(length);
     list.reverse();
     let Bad { places: numbers, .. } = minimal(list, |numbers| is_bad(&union(numbers)));
     let mut list = union(&numbers);
-    list.sort_by_key(|place| std::cmp::Reverse((calls[*place].completed, calls[*place].invoked)));
+    sort::by_key(&mut list, |place| {
+        std::cmp::Reverse((calls[*place].completed, calls[*place].invoked))
+    });
     minimal(list, is_bad)
 }
 

@@ -4,6 +4,7 @@ use std::cmp::Reverse;
 
 use super::{Call, Object};
 use crate::names::Names;
+use crate::sort;
 
 /// An operation of a lock.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -97,7 +98,7 @@ pub(crate) fn crowd(calls: &[Call<MutexAction>], end: u32) -> Option<Crowd> {
         let is_over =
             |place: &usize| calls[*place].action == action && calls[*place].completed <= end;
         let mut same: Vec<usize> = (0..calls.len()).filter(is_over).collect();
-        same.sort_by_key(|place| Reverse(calls[*place].invoked));
+        sort::by_key(&mut same, |place| Reverse(calls[*place].invoked));
         let others = calls.iter().filter(|call| call.action != action && call.invoked < end);
         let mut others: Vec<u32> = others.map(|call| call.completed).collect();
         others.sort_unstable_by_key(|completed| Reverse(*completed));

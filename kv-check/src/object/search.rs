@@ -19,6 +19,7 @@ use super::{Call, Object, PENDING};
 use crate::budget::{Options, Steps};
 use crate::decision::Decision;
 use crate::linearizability::Window;
+use crate::sort;
 
 /// Looks for an order of `calls`, with the steps that `options` allow.
 pub(crate) fn search<O: Object>(
@@ -87,12 +88,12 @@ impl<'a, O: Object> Search<'a, O> {
     fn new(object: &'a O, calls: &'a [Call<O::Action>]) -> Self {
         let mut completed: Vec<_> =
             (0..calls.len()).filter(|at| calls[*at].completed != PENDING).collect();
-        completed.sort_by_key(|at| calls[*at].invoked);
+        sort::by_key(&mut completed, |at| calls[*at].invoked);
         let is_open = |at: &usize| {
             calls[*at].completed == PENDING && !object.is_observation(&calls[*at].action)
         };
         let mut pending: Vec<_> = (0..calls.len()).filter(is_open).collect();
-        pending.sort_by_key(|at| calls[*at].invoked);
+        sort::by_key(&mut pending, |at| calls[*at].invoked);
         let mut numbers = HashMap::new();
         let mut kind = |action| {
             let next = u32::try_from(numbers.len()).expect("positions are 32 bits wide");
@@ -209,7 +210,7 @@ impl<'a, O: Object> Search<'a, O> {
             enabled = self.enabled(&configuration.window);
         }
         let horizon = self.horizon(&configuration.window);
-        enabled.sort_by_key(|number| self.calls[self.completed[*number as usize]].completed);
+        sort::by_key(&mut enabled, |number| self.calls[self.completed[*number as usize]].completed);
         self.leave_twins_out(&mut enabled);
         enabled.reverse();
         let is_enabled = |kind| enabled.iter().any(|number| self.kinds[*number as usize] == kind);

@@ -1,6 +1,6 @@
 //! Operations as bars in lanes.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use serde::Serialize;
@@ -90,9 +90,9 @@ fn shown(runs: &[Run]) -> Range<usize> {
 /// Processes have lanes of their own. An operation of an unknown process goes into the first free
 /// lane.
 fn into_lanes(runs: &mut [Run]) -> Vec<String> {
-    let processes: BTreeMap<u64, ()> =
-        runs.iter().filter_map(|run| Some((run.process?, ()))).collect();
-    let numbers: BTreeMap<u64, usize> = processes.into_keys().zip(0..).collect();
+    let processes: BTreeSet<u64> = runs.iter().filter_map(|run| run.process).collect();
+    let mut numbers: BTreeMap<u64, usize> = BTreeMap::new();
+    numbers.extend(processes.into_iter().zip(0..));
     let mut free_from: Vec<u64> = Vec::new();
     for run in runs {
         if let Some(process) = run.process {

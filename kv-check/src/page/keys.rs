@@ -61,7 +61,8 @@ fn group(
     let invented = history.invented();
     let is_invented = |at: &u64| *at < invented;
     let real = order.iter().copied().filter(|at| !is_invented(at));
-    let positions: BTreeMap<u64, usize> = real.zip(0..).collect();
+    let mut positions: BTreeMap<u64, usize> = BTreeMap::new();
+    positions.extend(real.zip(0..));
     let shown = by_key[key].iter().filter(|operation| !is_initial(history, operation));
     let runs = shown.map(|operation| {
         let view = view(history, operation);

@@ -76,7 +76,8 @@ fn group<A>(
     describe: impl Fn(&A) -> (String, String),
 ) -> Group {
     let order = objects.witness.get(name).map(Vec::as_slice).unwrap_or_default();
-    let positions: BTreeMap<u64, usize> = order.iter().copied().zip(0..).collect();
+    let mut positions: BTreeMap<u64, usize> = BTreeMap::new();
+    positions.extend(order.iter().copied().zip(0..));
     let window = objects.windows.iter().find(|window| window.name == name);
     let runs = calls.iter().map(|call| {
         let (text, result) = describe(&call.action);

@@ -27,6 +27,7 @@ use super::registers::Registers;
 use super::rules::{Rule, Rules};
 use crate::budget::Options;
 use crate::report::Verdict;
+use crate::sort;
 
 const READ_YOUR_WRITES: &str = "read-your-writes";
 const MONOTONIC_READS: &str = "monotonic-reads";
@@ -79,7 +80,7 @@ fn check(name: &'static str, registers: &Registers<'_>) -> Rule {
     let mut check = Check { history, name, rule: Rule::new(name, reads), edges };
     let mut sessions: BTreeMap<u32, Session> = BTreeMap::new();
     let mut order: Vec<usize> = (0..history.transactions().len()).collect();
-    order.sort_by_key(|txn| history.transactions()[*txn].invoked);
+    sort::by_key(&mut order, |txn| history.transactions()[*txn].invoked);
     for txn in order.into_iter().filter(|txn| registers.committed[*txn]) {
         let about = history.transactions()[txn];
         // One of unknown outcome may take effect after whatever its session does later.

@@ -186,10 +186,11 @@ impl<W: Write> Visitor for Lines<'_, W> {
         names: &Names,
     ) {
         let order = self.orders.get(name).map(Vec::as_slice).unwrap_or_default();
-        let calls: BTreeMap<u64, &Call<O::Action>> =
-            calls.iter().map(|call| (u64::from(call.invoked), call)).collect();
+        let mut by_invocation: BTreeMap<u64, usize> = BTreeMap::new();
+        by_invocation.extend(calls.iter().map(|call| u64::from(call.invoked)).zip(0..));
         for (position, &index) in order.iter().enumerate() {
-            let Some(call) = calls.get(&index) else { continue };
+            let Some(&number) = by_invocation.get(&index) else { continue };
+            let call = &calls[number];
             let (operation, result) = object.describe(&call.action, names);
             let (key, operation, result) = (name, &operation[..], &result[..]);
             let process = call.caller.number();
