@@ -1,5 +1,6 @@
 //! Questions to other hosts: batches of cells, their repetition, and hints for those that are away.
 
+use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use core::mem;
 
@@ -41,8 +42,11 @@ impl Eventual {
             self.add_hints(core, node, cells);
             return false;
         };
-        let empty =
-            || Batch { cells: Cells { cells: [].into(), ..*cells }, bytes: 0, waiting: Vec::new() };
+        let empty = || Batch {
+            cells: Cells { cells: BTreeMap::new(), ..*cells },
+            bytes: 0,
+            waiting: Vec::new(),
+        };
         let batch = peer.batch.get_or_insert_with(empty);
         batch.cells.round = batch.cells.round.min(cells.round);
         batch.cells.cells.extend(cells.cells.iter().map(|(key, cell)| (key.clone(), cell.clone())));

@@ -87,8 +87,8 @@ impl Maps {
         };
         let mine = initial.shards.iter();
         let mine = mine.filter(|entry| entry.voters.contains(&me) && is_here(entry.shard));
-        let mut groups: BTreeMap<_, RecoveredGroup> =
-            mine.map(|entry| (entry.shard, RecoveredGroup::default())).collect();
+        let mut groups = BTreeMap::new();
+        groups.extend(mine.map(|entry| (entry.shard, RecoveredGroup::default())));
         core.map = Some(map);
         groups.extend(recovered);
         for (shard, group) in groups {

@@ -1,6 +1,7 @@
 //! The versions that each keyspace keeps, and the space that returns when its watermark moves.
 
 use alloc::boxed::Box;
+use alloc::collections::BTreeMap;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::mem;
@@ -161,7 +162,9 @@ impl Machine {
             return;
         }
         let ids = catalog.keyspaces.iter().map(|keyspace| keyspace.id).chain([KeyspaceId::DEFAULT]);
-        self.ledger.floors = ids.map(|id| (id, self.kept_from(id))).collect();
+        let mut floors = BTreeMap::new();
+        floors.extend(ids.map(|id| (id, self.kept_from(id))));
+        self.ledger.floors = floors;
         let Ledger { usage, dropped, counts, .. } = &mut self.ledger;
         let is_gone = |id: &&KeyspaceId| {
             catalog.get(**id).is_none_or(|it| planted!(RetiredSwept) && it.retired().is_some())

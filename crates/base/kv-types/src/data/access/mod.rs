@@ -188,12 +188,14 @@ impl Access {
     pub fn first(is_open: bool) -> Self {
         let fixed =
             FIXED_ROLES.map(|(name, right)| (name.into(), alloc::vec![Grant::of_all(right)]));
-        let mut roles: BTreeMap<String, Vec<Grant>> = fixed.into();
+        let mut roles: BTreeMap<String, Vec<Grant>> = BTreeMap::new();
+        roles.extend(fixed);
         roles
             .insert(ANONYMOUS.into(), Vec::from_iter(is_open.then(|| Grant::of_all(Right::Admin))));
         let anonymous =
             User { name: ANONYMOUS.into(), roles: [ANONYMOUS.into()].into(), ..User::default() };
-        let users = [(UserId::ANONYMOUS, anonymous)].into();
+        let mut users = BTreeMap::new();
+        users.insert(UserId::ANONYMOUS, anonymous);
         Self {
             version: 0,
             users,
@@ -307,9 +309,10 @@ impl Access {
             user.tokens.values_mut().for_each(|(_, digest)| *digest = [0; 32]);
         }
         let names = own.iter().flat_map(|user| &user.roles);
-        let roles =
-            names.filter_map(|name| Some((name.clone(), self.roles.get(name)?.clone()))).collect();
-        let users = own.into_iter().map(|user| (login.user, user)).collect();
+        let mut roles = BTreeMap::new();
+        roles.extend(names.filter_map(|name| Some((name.clone(), self.roles.get(name)?.clone()))));
+        let mut users = BTreeMap::new();
+        users.extend(own.into_iter().map(|user| (login.user, user)));
         let mut seen = Self {
             users,
             roles,

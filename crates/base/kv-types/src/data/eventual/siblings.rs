@@ -96,8 +96,8 @@ impl Siblings {
 
     pub(super) fn token(&self, key: &Key) -> Token {
         // The writes lie above what is replaced, and in order, so the highest number of an actor stays.
-        let mut seen: BTreeMap<u64, u64> =
-            self.replaced.iter().map(|(actor, it)| (*actor, it.0)).collect();
+        let mut seen = BTreeMap::new();
+        seen.extend(self.replaced.iter().map(|(actor, it)| (*actor, it.0)));
         seen.extend(self.writes.keys().copied());
         Token::new(key, seen)
     }
@@ -112,7 +112,9 @@ impl Siblings {
         };
         let replaced =
             token.seen.iter().filter(is_news).map(|(actor, number)| (*actor, (*number, round)));
-        self.merge(Self { writes: BTreeMap::new(), replaced: replaced.collect() });
+        let mut news = Self::default();
+        news.replaced.extend(replaced);
+        self.merge(news);
     }
 
     pub(super) fn merge(&mut self, other: Self) {

@@ -12,8 +12,14 @@ pub fn majority(voter_count: usize) -> usize {
 /// The largest value that a majority has reached, given what each voter has reached.
 pub fn reached_by_majority<T: Ord + Copy>(reached: impl IntoIterator<Item = T>) -> Option<T> {
     let mut reached: SmallVec<[T; 8]> = reached.into_iter().collect();
-    reached.sort_unstable_by(|a, b| b.cmp(a));
+    sort_descending(&mut reached);
     reached.get(majority(reached.len()) - 1).copied()
+}
+
+/// Separate from its caller, so that the sort is compiled once per `T` and not once per iterator.
+#[inline]
+fn sort_descending<T: Ord>(values: &mut [T]) {
+    values.sort_unstable_by(|a, b| b.cmp(a));
 }
 
 /// The result of a vote, given the answer of each voter, which is none if it has not answered.
