@@ -8,6 +8,7 @@ mod configuration;
 mod gossip;
 mod machine;
 mod meta;
+mod mutants;
 mod node;
 mod raft;
 mod ring;

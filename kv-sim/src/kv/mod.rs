@@ -90,16 +90,17 @@ impl Protocol for ApplicationProtocol {
     }
 }
 
-/// Turns on a mutant of the core, or returns one of the storage.
+/// Turns on a mutant of the core or of a layer, or returns one of the storage.
 #[cfg(feature = "mutants")]
 fn activate(mutant: Option<&str>) -> Result<Mutants, String> {
-    use kv_core::mutants::Mutant as CoreMutant;
     use kv_storage::mutants::Mutant as StorageMutant;
 
     let of_storage = mutant.and_then(StorageMutant::from_id);
-    let of_core = mutant.filter(|_| of_storage.is_none());
-    let chosen = of_core.map(|id| CoreMutant::from_id(id).ok_or_else(|| format!("no mutant {id}")));
-    kv_core::mutants::activate(chosen.transpose()?);
+    match mutant.filter(|_| of_storage.is_none()) {
+        None => kv_core::mutants::activate(None),
+        Some(id) if mutants::exists(id) => kv_core::mutants::activate_id(id),
+        Some(id) => return Err(format!("no mutant {id}")),
+    }
     Ok(of_storage.map_or(Mutants::NONE, Mutants::only))
 }
 

@@ -366,10 +366,26 @@ pub(super) const ALL: &[Mutant] = mutants! {
     Storage::SecondSyncTrusted: "storage/failed-sync", 0, "false-damage";
 };
 
+/// Returns whether `id` names a mutant of kv-types or one in the table, which lists all those of the layers.
+#[cfg(feature = "mutants")]
+pub(super) fn exists(id: &str) -> bool {
+    Core::from_id(id).is_some() || ALL.iter().any(|mutant| mutant.id == id)
+}
+
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeSet;
+
     use super::ALL;
     use crate::seed_table::with_seed;
+
+    /// Mutants with the same key would be turned on together.
+    #[test]
+    fn every_mutant_has_a_key_of_its_own() {
+        let keys: BTreeSet<u32> =
+            ALL.iter().map(|mutant| kv_core::mutants::key(mutant.id)).collect();
+        assert_eq!(keys.len(), ALL.len());
+    }
 
     #[test]
     fn the_zoo_can_rewrite_the_seed_of_every_entry() {
