@@ -6,6 +6,7 @@
 
 use std::collections::BTreeSet;
 use std::fs;
+use std::path::{Path, PathBuf};
 
 use kv_tests::{build, workspace_root};
 use serde_json::Value;
@@ -213,6 +214,72 @@ fn nobody_but_the_simulator_can_turn_the_planted_bugs_on() {
         assert!(!holds || allowed, "{} has a feature `mutants`", name(&package));
         let default = features["default"].as_array().cloned().unwrap_or_default();
         assert!(default.is_empty(), "{} turns on {default:?} by default", name(&package));
+    }
+}
+
+/// Returns the Rust files in `dir` and its subdirectories.
+fn rust_files(dir: &Path) -> Vec<PathBuf> {
+    let mut files = Vec::new();
+    for entry in fs::read_dir(dir).expect("the directory is readable") {
+        let path = entry.expect("the directory is readable").path();
+        if path.is_dir() {
+            files.extend(rust_files(&path));
+        } else if path.extension().is_some_and(|extension| extension == "rs") {
+            files.push(path);
+        }
+    }
+    files
+}
+
+fn has_unit_test(source: &str) -> bool {
+    let attributes = ["#[test]", "::test]", "::test(", "cfg(test)"];
+    attributes.iter().any(|attribute| source.contains(attribute))
+}
+
+/// Counts every code block that is not marked as `text`, and every included page.
+fn has_doctest(source: &str) -> bool {
+    let mut is_in_text = false;
+    let mut previous = "";
+    for line in source.lines().map(str::trim_start) {
+        let doc = line.strip_prefix("///").or_else(|| line.strip_prefix("//!")).unwrap_or("");
+        let is_fence = doc.contains("```") || doc.contains("~~~");
+        let is_indented_block = previous.is_empty() && doc.starts_with("     ");
+        if is_in_text {
+            is_in_text = !is_fence;
+        } else if doc.trim() == "```text" {
+            is_in_text = true;
+        } else if is_fence || is_indented_block || line.contains("doc = include_str!") {
+            return true;
+        }
+        previous = doc;
+    }
+    false
+}
+
+/// Some libraries turn off unit tests or doctests to save a compilation. Cargo would silently skip any that are added.
+#[test]
+fn no_library_has_tests_that_its_manifest_turns_off() {
+    assert!(has_unit_test("#[tokio::test]\nasync fn connects() {}"));
+    assert!(has_doctest("/// ```text\n/// ```\n/// ```\n/// connect();\n/// ```"));
+    for package in packages() {
+        let targets = package["targets"].as_array().expect("a list");
+        let Some(library) = targets.iter().find(|target| target["kind"][0] == "lib") else {
+            continue;
+        };
+        let root = Path::new(library["src_path"].as_str().expect("a path"));
+        for path in rust_files(root.parent().expect("the root is in a directory")) {
+            let source = fs::read_to_string(&path).expect("the source is readable");
+            assert!(
+                library["test"] == true || !has_unit_test(&source),
+                "{}: move the test to an integration test, or remove `test = false` from Cargo.toml",
+                path.display()
+            );
+            assert!(
+                library["doctest"] == true || !has_doctest(&source),
+                "{}: mark the code block as `text`, or remove `doctest = false` from Cargo.toml",
+                path.display()
+            );
+        }
     }
 }
 

@@ -3,6 +3,8 @@
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 mod coordinator;
+mod endpoints;
 mod harness;
+mod pin;
 mod reads;
 mod router;
