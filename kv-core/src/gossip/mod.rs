@@ -69,7 +69,7 @@ pub mod detector;
 mod exchange;
 mod member;
 
-use alloc::collections::{BTreeMap, VecDeque};
+use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 
 pub use config::{GossipConfig, GossipConfigError, GossipConfigErrors};
@@ -80,6 +80,7 @@ pub use kv_types::gossip::{
 
 use crate::id::{Address, Generation, Heartbeat, Incarnation, NodeId, RecordVersion, ShardId};
 use crate::rng::Rng;
+use crate::tables::SortedMap;
 use crate::time::Instant;
 use detector::Criteria;
 use member::{Member, Record};
@@ -209,10 +210,10 @@ pub struct Gossip {
     own: Entry,
     record: Record,
     seeds: Vec<Address>,
-    members: BTreeMap<NodeId, Member>,
+    members: SortedMap<NodeId, Member>,
     /// Forgotten members, each with the time until which it is kept out.
-    tombstones: BTreeMap<NodeId, Instant>,
-    news: BTreeMap<NodeId, News>,
+    tombstones: SortedMap<NodeId, Instant>,
+    news: SortedMap<NodeId, News>,
     /// The earliest time for the next news.
     news_at: Instant,
     next_tick: Instant,
@@ -254,9 +255,9 @@ impl Gossip {
             },
             record: Record::new(Endpoint { incarnation, address: address.clone() }),
             seeds,
-            members: BTreeMap::new(),
-            tombstones: BTreeMap::new(),
-            news: BTreeMap::new(),
+            members: SortedMap::new(),
+            tombstones: SortedMap::new(),
+            news: SortedMap::new(),
             news_at: now,
             next_tick: now,
             digest_count: 0,

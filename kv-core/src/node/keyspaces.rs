@@ -22,6 +22,7 @@ use crate::id::{NodeId, RequestHandle, RequestId, ShardId};
 use crate::keyspace::{Catalog, Keyspace, KeyspaceChange, Keyspaces, Setting, Usage};
 use crate::level::Level;
 use crate::machine::Command;
+use crate::tables::SortedMap;
 use crate::time::Instant;
 use crate::wire::{KeyspaceMessage, PeerMessage, Refusal};
 
@@ -33,9 +34,9 @@ const REPORT_PAUSE: Duration = Duration::from_secs(1);
 pub(super) struct Catalogs {
     newest: Arc<Catalog>,
     /// As meta leader: the version that each node has reported.
-    known: BTreeMap<NodeId, u64>,
+    known: SortedMap<NodeId, u64>,
     /// As meta leader: the version that each shard follows, and its sizes.
-    reports: BTreeMap<ShardId, (u64, Usage)>,
+    reports: SortedMap<ShardId, (u64, Usage)>,
     asked_at: Option<Instant>,
     /// The time since which this process knows each retired keyspace, by its name.
     retired_at: BTreeMap<String, Instant>,

@@ -20,6 +20,7 @@ use crate::codec;
 use crate::id::{NodeId, RequestHandle, ShardId};
 use crate::keyspace::KeyspaceChange;
 use crate::op::{Key, WriteResult};
+use crate::tables::SortedMap;
 use crate::time::Instant;
 use crate::wire::{AccessMessage, ClientReply, ClientRequest, PeerMessage, Refusal, RefusalClass};
 
@@ -35,7 +36,7 @@ pub(super) struct Rights {
     /// The version in the node's file.
     stored: Option<u64>,
     /// The version that each member has last reported as stored.
-    stored_by: BTreeMap<NodeId, u64>,
+    stored_by: SortedMap<NodeId, u64>,
     ask_at: Instant,
     meters: Meters,
     /// The requests whose replies are cut, counted or audited.

@@ -15,6 +15,7 @@ use super::shared::waiting::Hold;
 use crate::id::{KeyspaceId, NodeId, ShardId, Term};
 use crate::index::{Index, Schema, SchemaView};
 use crate::machine::Command;
+use crate::tables::SortedMap;
 use crate::time::Instant;
 use crate::wire::{PeerMessage, SchemaMessage, ShardSchema};
 
@@ -25,12 +26,12 @@ const REPORT_PAUSE: Duration = Duration::from_secs(1);
 #[derive(Debug, Default)]
 pub(super) struct Schemas {
     /// As meta leader: the version that each node has reported.
-    known: BTreeMap<NodeId, u64>,
+    known: SortedMap<NodeId, u64>,
     /// As meta leader: the last report of each shard.
-    reports: BTreeMap<ShardId, ShardSchema>,
+    reports: SortedMap<ShardId, ShardSchema>,
     asked_at: Option<Instant>,
     /// The last version that this node has proposed in each shard, with the term.
-    proposed: BTreeMap<ShardId, (Term, u64)>,
+    proposed: SortedMap<ShardId, (Term, u64)>,
 }
 
 impl Schemas {

@@ -6,12 +6,12 @@
 //!
 //! **May touch:** the work that waits for timestamps, to add a sweep.
 
-use alloc::collections::BTreeMap;
 use core::time::Duration;
 
 use super::shared::Core;
 use super::shared::waiting::{AwaitingTimestamp, Hold, ReplyTo, Work};
 use crate::id::ShardId;
+use crate::tables::SortedMap;
 use crate::time::Instant;
 
 /// The time from one sweep to the next in the store of a node, over all of its replicas.
@@ -26,7 +26,7 @@ const WAIT_MAX: Duration = Duration::from_secs(30);
 /// The sweeps that a node has planned.
 #[derive(Debug, Default)]
 pub(super) struct Sweeps {
-    planned: BTreeMap<ShardId, Instant>,
+    planned: SortedMap<ShardId, Instant>,
     paused_until: Option<Instant>,
 }
 

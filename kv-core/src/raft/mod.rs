@@ -103,7 +103,7 @@ use smallvec::SmallVec;
 use crate::id::{AppendId, LogId, LogIndex, NodeId, ShardId, Term};
 use crate::rng::Rng;
 use crate::storage::{Entry, GroupWrite, HardState, RecoveredGroup};
-use crate::tables::SortedMap;
+use crate::tables::InlineMap;
 use crate::time::Instant;
 use crate::wire::{RaftMessage, VoteKind};
 use catch_up::Lag;
@@ -214,7 +214,7 @@ struct Leadership {
     /// The index of the no-op with which the term started.
     term_start: LogIndex,
     /// All members but this one.
-    followers: SortedMap<NodeId, Progress>,
+    followers: InlineMap<NodeId, Progress>,
     /// Bytes proposed in this term and not committed.
     uncommitted_bytes: usize,
     /// The transfer of the leadership that is under way.

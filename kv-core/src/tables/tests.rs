@@ -35,10 +35,10 @@ fn shard_set_holds_the_ids_of_replicas_in_order() {
 }
 
 #[test]
-fn sorted_map_takes_entries_in_any_order() {
+fn inline_map_takes_entries_in_any_order() {
     for count in 0..20 {
         let entries: Vec<(ShardId, u64)> = changes().take(count).collect();
-        let map: SortedMap<ShardId, u64> = entries.iter().copied().collect();
+        let map: InlineMap<ShardId, u64> = entries.iter().copied().collect();
         let model: BTreeMap<ShardId, u64> = entries.into_iter().collect();
         assert!(map.iter().eq(&model), "{map:?} is not {model:?}");
         assert!(IDS.map(ShardId).iter().all(|id| map.get(id) == model.get(id)));

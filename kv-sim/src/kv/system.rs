@@ -1,6 +1,5 @@
 //! The store as the engine sees it.
 
-use std::collections::BTreeMap;
 use std::io;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -13,6 +12,7 @@ use kv_core::level::Level;
 use kv_core::node::{Event, Node};
 use kv_core::ring;
 use kv_core::rng::Rng as CoreRng;
+use kv_core::tables::SortedMap;
 use kv_core::time::Instant;
 use kv_core::wire;
 use kv_storage::mutants::Mutants;
@@ -61,9 +61,9 @@ const CALLS_PER_WRITE_MAX: u64 = 24;
 pub struct KvSystem {
     scenario: Scenario,
     mutants: Mutants,
-    disks: BTreeMap<ProcessId, SimDisk>,
+    disks: SortedMap<ProcessId, SimDisk>,
     /// Servers whose disks are still those that form the cluster, with the ids of their nodes.
-    founders: BTreeMap<ProcessId, NodeId>,
+    founders: SortedMap<ProcessId, NodeId>,
     /// The newest map that any server has had.
     map: Option<ClusterMap>,
     changes: Changes,
@@ -94,7 +94,7 @@ pub struct KvSystem {
     /// The server whose wall clock is wrong, and the wall time at which its clock shows zero.
     wrong_clock: Option<(ProcessId, Duration)>,
     /// The release that each server ran last, and how often one was exchanged for the other.
-    exchanges: (BTreeMap<ProcessId, Release>, u64),
+    exchanges: (SortedMap<ProcessId, Release>, u64),
 }
 
 /// Results of the liveness phase before the clients began to work again. The engine asks from one

@@ -12,6 +12,7 @@ use kv_types::id::{ShardId, Timestamp};
 use kv_types::level::FormatLevel;
 use kv_types::op::Key;
 use kv_types::read::{Fetch, Fetched, Need};
+use kv_types::tables::SortedMap;
 use kv_types::time::Instant;
 use kv_types::values::{Datum, Draft, Moment};
 
@@ -27,7 +28,7 @@ const MOMENT_AGE_MAX: Duration = Duration::from_millis(25);
 pub(super) struct Drafts {
     pub(super) keys: BTreeMap<Key, Draft>,
     /// Keys that are locked, and whose heads have not fitted into the answer.
-    headless: BTreeMap<ShardId, BTreeSet<Key>>,
+    headless: SortedMap<ShardId, BTreeSet<Key>>,
     /// Keys whose operations run at the leader: they read too much, or the leader is of an earlier release.
     pub(super) undrafted: BTreeSet<Key>,
     pub(super) bytes: usize,

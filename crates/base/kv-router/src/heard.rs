@@ -5,10 +5,10 @@
 //! long as bytes come from its node. It ends if that node answers a later attempt, because then
 //! this one was passed over.
 
-use alloc::collections::BTreeMap;
 use core::time::Duration;
 
 use kv_types::id::Address;
+use kv_types::tables::SortedMap;
 use kv_types::time::Instant;
 
 /// The last contact with each node.
@@ -16,7 +16,7 @@ use kv_types::time::Instant;
 pub(super) struct Heard {
     /// The time for which an attempt is worth waiting for after a contact.
     patience: Duration,
-    nodes: BTreeMap<Address, LastHeard>,
+    nodes: SortedMap<Address, LastHeard>,
 }
 
 /// The last contact with a node.
@@ -30,7 +30,7 @@ struct LastHeard {
 impl Heard {
     /// No contact so far.
     pub(super) fn new(patience: Duration) -> Self {
-        Self { patience, nodes: BTreeMap::new() }
+        Self { patience, nodes: SortedMap::new() }
     }
 
     /// Notes that bytes have come from a node, with the correlation of the reply, or 0 if there is

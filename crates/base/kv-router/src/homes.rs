@@ -1,21 +1,22 @@
 //! A client's knowledge for eventual keyspaces: their nodes, and its own writes.
 
-use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 use core::time::Duration;
 
 use kv_types::eventual::{AHEAD_MS_MAX, Origin, Placement, Ticket};
 use kv_types::id::{Address, KeyspaceId, Timestamp};
+use kv_types::tables::SortedMap;
 use kv_types::time::Instant;
 
 /// The state of a router for eventual keyspaces.
 #[derive(Debug, Default)]
 pub(super) struct Homes {
-    pub(super) placements: BTreeMap<KeyspaceId, Placement>,
+    pub(super) placements: SortedMap<KeyspaceId, Placement>,
     /// The last time that each node has told, and its arrival.
-    pub(super) clocks: BTreeMap<Address, (Ticket, Instant)>,
+    pub(super) clocks: SortedMap<Address, (Ticket, Instant)>,
     /// The nodes that have left a request unanswered, each with the time at which it was last tried.
-    pub(super) silent: BTreeMap<Address, Instant>,
+    pub(super) silent: SortedMap<Address, Instant>,
     /// The last wall time that a node was sure of, and its arrival.
     pub(super) agreed: Option<(u64, Instant)>,
     seen: Timestamp,

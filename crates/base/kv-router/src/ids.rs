@@ -11,6 +11,7 @@
 use alloc::collections::{BTreeMap, BTreeSet};
 
 use kv_types::id::{RESULTS_PER_SESSION_MAX, RequestId, SessionId, ShardId};
+use kv_types::tables::SortedMap;
 use kv_types::txn::TxnId;
 
 use super::Call;
@@ -38,7 +39,7 @@ pub(super) struct Ids {
     /// Sequences of requests that have not ended, each with its shard and the count there.
     unfinished: BTreeMap<u64, (ShardId, u64)>,
     /// The number of requests so far, by shard.
-    counts: BTreeMap<ShardId, u64>,
+    counts: SortedMap<ShardId, u64>,
     /// Sequences of commits of this session whose outcome is unknown, and may be asked for.
     unknown: BTreeSet<u64>,
     /// Number of the last transaction that was named.

@@ -4,11 +4,11 @@
 //! the leader, which they are meant to spare. So a replica is far only if even its fastest recent response was clearly
 //! slower than a typical one of another replica.
 
-use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use core::time::Duration;
 
 use kv_types::id::NodeId;
+use kv_types::tables::SortedMap;
 use kv_types::time::Instant;
 
 /// One in this many reads may go to a far replica, so that one which has become faster is noticed.
@@ -24,7 +24,7 @@ const DOUBLINGS_MAX: u32 = 6;
 /// The recent response times of nodes.
 #[derive(Debug, Default)]
 pub(super) struct Proximity {
-    nodes: BTreeMap<NodeId, Responses>,
+    nodes: SortedMap<NodeId, Responses>,
     read_count: u64,
 }
 

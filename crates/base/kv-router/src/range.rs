@@ -5,7 +5,7 @@
 //! as of which nothing changes. If the deadline passes before the page is complete, its rows are
 //! kept for the next try.
 
-use alloc::collections::{BTreeMap, VecDeque};
+use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 use core::ops::ControlFlow;
 use core::time::Duration;
@@ -15,6 +15,7 @@ use kv_types::eventual::Subject;
 use kv_types::id::{ShardId, Timestamp};
 use kv_types::index::{Select, Selection};
 use kv_types::op::{Direction, KeyRange, Page, PageLimit};
+use kv_types::tables::SortedMap;
 use kv_types::time::Instant;
 
 use super::scan::{AHEAD_BYTES_MAX, Merge, Turn};
@@ -88,7 +89,7 @@ pub(super) struct Scan {
     range: KeyRange,
     merge: Merge,
     /// The jobs of the shards that have not answered.
-    pub(super) parts: BTreeMap<ShardId, CallId>,
+    pub(super) parts: SortedMap<ShardId, CallId>,
 }
 
 impl Scan {
@@ -109,7 +110,7 @@ impl Scan {
             merge = merge.narrowed();
         }
         merge.ends_early = matches!(view, View::Heads { .. });
-        Some(Self { caller, view, range: range.clone(), merge, parts: BTreeMap::new() })
+        Some(Self { caller, view, range: range.clone(), merge, parts: SortedMap::new() })
     }
 
     /// The next questions, or the answer to the call.

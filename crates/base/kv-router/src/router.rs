@@ -28,7 +28,7 @@ use kv_types::eventual::Reply;
 use kv_types::id::{Address, NodeId, SessionId, ShardId, Timestamp};
 use kv_types::index::Schema;
 use kv_types::rng::Rng;
-use kv_types::tables::SerialMap;
+use kv_types::tables::{SerialMap, SortedMap};
 use kv_types::time::Instant;
 use kv_types::txn::AbortReason;
 use kv_types::wire::{
@@ -68,14 +68,14 @@ pub struct Router {
     map: Option<ClusterMap>,
     /// Addresses of members of the last map that are not among the configured endpoints.
     members: Vec<Address>,
-    leaders: BTreeMap<ShardId, NodeId>,
+    leaders: SortedMap<ShardId, NodeId>,
     /// The newest schema that a node has told. The router knows only as much as unique indexes make it learn.
     schema: Arc<Schema>,
     ids: Ids,
     jobs: SerialMap<CallId, Box<Job>>,
     /// The router's own ones among the jobs.
     own: BTreeSet<CallId>,
-    throttles: BTreeMap<NodeId, Throttle>,
+    throttles: SortedMap<NodeId, Throttle>,
     retries: RetryBudget,
     last_call: u64,
     scans: BTreeMap<CallId, Scan>,
@@ -94,7 +94,7 @@ pub struct Router {
     proximity: Proximity,
     /// True if the driver can use relays.
     may_relay: bool,
-    routes: BTreeMap<Address, relays::Route>,
+    routes: SortedMap<Address, relays::Route>,
     /// The time before its deadline at which a write is settled; zero if writes are not settled.
     settle_time: Duration,
     /// True after [`Router::stop_writing`].
@@ -117,12 +117,12 @@ impl Router {
             now: Instant::ZERO,
             map: None,
             members: Vec::new(),
-            leaders: BTreeMap::new(),
+            leaders: SortedMap::new(),
             schema: Arc::default(),
             ids: Ids::default(),
             jobs: SerialMap::default(),
             own: BTreeSet::new(),
-            throttles: BTreeMap::new(),
+            throttles: SortedMap::new(),
             retries: RetryBudget::default(),
             last_call: 0,
             scans: BTreeMap::new(),
@@ -137,7 +137,7 @@ impl Router {
             homes: Homes::default(),
             proximity: Proximity::default(),
             may_relay: false,
-            routes: BTreeMap::new(),
+            routes: SortedMap::new(),
             settle_time: Duration::ZERO,
             has_stopped_writing: false,
             outputs: VecDeque::new(),

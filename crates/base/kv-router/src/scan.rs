@@ -25,6 +25,7 @@ use kv_types::id::ShardId;
 use kv_types::index;
 use kv_types::op::{Direction, Found, Key, KeyRange, Page, PageLimit, Row, Value};
 use kv_types::ring;
+use kv_types::tables::SortedMap;
 use kv_types::txn::VERSION_BUFFERED;
 
 /// Keys of a page, at most.
@@ -77,7 +78,7 @@ pub(super) struct Merge {
     range: KeyRange,
     direction: Direction,
     limit: PageLimit,
-    shards: BTreeMap<ShardId, Told>,
+    shards: SortedMap<ShardId, Told>,
     /// The page, so far.
     rows: Vec<Row>,
     row_bytes: usize,
@@ -244,9 +245,8 @@ impl Merge {
             return self.page(None);
         };
         let at_horizon = |told: &&Told| told.next.as_ref() == Some(&horizon);
-        let mut blocking = self.shards.values().filter(at_horizon);
         let is_walking = |told: &Told| !told.is_asked && told.answer_count >= ANSWERS_MAX;
-        if self.is_full() || blocking.any(is_walking) {
+        if self.is_full() || self.shards.values().filter(at_horizon).any(is_walking) {
             return self.page(Some(horizon));
         }
         self.ask(&horizon)
@@ -297,7 +297,7 @@ impl Merge {
             !told.is_asked && told.answer_count < ANSWERS_MAX && (is_dry || tops_up && is_short)
         };
         let mut asked = Vec::new();
-        for (shard, told) in &mut self.shards {
+        for (shard, told) in self.shards.iter_mut() {
             if let Some(start) = told.next.clone()
                 && is_wanted(told, &start)
             {

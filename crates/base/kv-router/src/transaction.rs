@@ -21,6 +21,7 @@ use kv_types::locks::Target;
 use kv_types::op::{Found, KEY_BYTES_MAX, Key, KeyRange, Page, PageLimit, VALUE_BYTES_MAX, Value};
 use kv_types::read::Run;
 use kv_types::ring;
+use kv_types::tables::SortedMap;
 use kv_types::time::Instant;
 use kv_types::txn::{
     AbortReason, Age, Grant, LockMode, OPERATIONS_MAX, OutcomeId, Part, RANGES_PER_SHARD_MAX,
@@ -70,7 +71,7 @@ pub(super) struct Claims {
     /// The values whose holders have not been looked up yet.
     pub(super) values: Vec<(Index, Vec<Bytes>)>,
     /// Their claims that are not locked yet.
-    pub(super) unlocked: BTreeMap<ShardId, Vec<Key>>,
+    pub(super) unlocked: SortedMap<ShardId, Vec<Key>>,
     /// True once a leader has refused to lock several claims in one step.
     pub(super) locks_singly: bool,
     /// The error if two of the transaction's own keys have one value.
@@ -173,7 +174,7 @@ pub(super) struct Transaction {
     /// The id under which the outcome can be asked for; set with `request`.
     pub(super) outcome: Option<OutcomeId>,
     /// The shards that may know of it.
-    pub(super) shards: BTreeMap<ShardId, Touched>,
+    pub(super) shards: SortedMap<ShardId, Touched>,
     /// The user's call that waits for an answer.
     pub(super) call: Option<CallId>,
     /// The job that wakes the router for it.
@@ -191,7 +192,7 @@ pub(super) struct Transaction {
     ahead: Option<(KeyRange, Merge)>,
     seen: BTreeMap<Key, Seen>,
     /// The scanned ranges of each shard. No range lies within another one.
-    ranges: BTreeMap<ShardId, BTreeSet<KeyRange>>,
+    ranges: SortedMap<ShardId, BTreeSet<KeyRange>>,
     /// The written keys as gets and scans see them.
     writes: BTreeMap<Key, Option<Value>>,
     /// Those of them whose last write is a typed update.
@@ -235,7 +236,7 @@ impl Transaction {
             phase: Phase::Open,
             request: None,
             outcome: None,
-            shards: BTreeMap::new(),
+            shards: SortedMap::new(),
             call: None,
             watch,
             steps: BTreeSet::new(),
@@ -244,7 +245,7 @@ impl Transaction {
             scan: None,
             ahead: None,
             seen: BTreeMap::new(),
-            ranges: BTreeMap::new(),
+            ranges: SortedMap::new(),
             writes: BTreeMap::new(),
             updated: BTreeMap::new(),
             chunked: BTreeSet::new(),
@@ -651,8 +652,8 @@ impl Transaction {
     }
 
     /// The part of the transaction on each shard.
-    pub(super) fn parts(&self, shard_count: u32) -> BTreeMap<ShardId, Part> {
-        let mut parts = BTreeMap::<_, Part>::new();
+    pub(super) fn parts(&self, shard_count: u32) -> SortedMap<ShardId, Part> {
+        let mut parts = SortedMap::<_, Part>::new();
         // The grant shows that the lock of an updated key is still held.
         let is_only_read =
             |key: &&Key| !self.updated.contains_key(key) && !self.seen.contains_key(key);

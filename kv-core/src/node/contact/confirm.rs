@@ -306,7 +306,7 @@ pub(crate) fn on_confirmed(core: &mut Core, from: NodeId, confirmation: Confirma
 
 /// Tells the links what this node leads. Elections often come in groups, so all shards share one list.
 pub(crate) fn update_leads(core: &mut Core) {
-    for (peer, link) in &mut core.links {
+    for (peer, link) in core.links.iter_mut() {
         let leads = core.replicas.iter().filter(|(_, replica)| {
             replica.is_leader() && replica.group.configuration().is_member(*peer)
         });

@@ -59,7 +59,7 @@ pub(crate) fn deadline(core: &Core) -> Option<(Instant, TimerReason)> {
 /// Touches all groups for which a peer has become silent.
 pub(crate) fn on_timeout(core: &mut Core) {
     let (signs, answers) = (signs_patience(core), answers_patience(core));
-    for (peer, link) in &mut core.links {
+    for (peer, link) in core.links.iter_mut() {
         if link.signs.has_fallen_silent(core.now, signs) {
             let follows =
                 |shard: &ShardId| core.replicas.get(shard)?.group.leader().map(|it| it == *peer);

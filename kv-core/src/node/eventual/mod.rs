@@ -25,6 +25,7 @@ use crate::eventual::{Body, Message, Progress, Refused};
 use crate::id::{KeyspaceId, NodeId, RequestHandle};
 use crate::keyspace::Catalog;
 use crate::machine::{LocalCommand, LocalQuery, LocalSummary};
+use crate::tables::SortedMap;
 use crate::time::Instant;
 use crate::wire::{ClientReply, PeerMessage, Refusal};
 use log::{Log, Purpose};
@@ -57,7 +58,7 @@ pub(super) struct Eventual {
     followed: u64,
     progress: Progress,
     round_since: Instant,
-    peers: BTreeMap<NodeId, Peer>,
+    peers: SortedMap<NodeId, Peer>,
     work: BTreeMap<RequestHandle, Work>,
     /// The attempts whose tickets are still valid, by end, client and sequence.
     attempts: BTreeSet<(u64, u64, u64)>,

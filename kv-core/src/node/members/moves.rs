@@ -8,7 +8,7 @@
 //!
 //! All of this is in the logs, so the next leader goes on from there.
 
-use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 use core::time::Duration;
 
@@ -19,6 +19,7 @@ use crate::id::{Epoch, NodeId, ShardId, Term};
 use crate::machine::{Command, MetaCommand};
 use crate::node::shared::Core;
 use crate::raft::Configuration;
+use crate::tables::SortedMap;
 use crate::time::Instant;
 use crate::wire::{MapMessage, PeerMessage};
 
@@ -30,7 +31,7 @@ const REPORT_INTERVAL: Duration = Duration::from_millis(300);
 pub(crate) struct Moves {
     /// As meta leader: the placements that were proposed, each with the term, its epoch, and the
     /// time until which it is not proposed again.
-    placing: BTreeMap<ShardId, (Term, Epoch, Instant)>,
+    placing: SortedMap<ShardId, (Term, Epoch, Instant)>,
     /// The loads by which leaderships move.
     pub(crate) spreading: Spreading,
     pub(crate) slowness: Slowness,

@@ -1,6 +1,6 @@
 //! The node as the subject and as a witness of [runs](crate::runs).
 
-use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::collections::BTreeSet;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::time::Duration;
@@ -10,6 +10,7 @@ use crate::node::shared::Core;
 use crate::node::shared::phase::Phase;
 use crate::node::{Event, Output};
 use crate::runs::{Introduction, Mark, RunMessage, Runs, Verdict};
+use crate::tables::SortedMap;
 use crate::time::Instant;
 use crate::wire::{PeerFrame, PeerMessage};
 
@@ -44,9 +45,9 @@ struct Witness {
     /// The members that take this run for the node's.
     known_to: BTreeSet<NodeId>,
     /// The last time at which a run asked for a verdict from the address of its member.
-    asked_at: BTreeMap<NodeId, Instant>,
+    asked_at: SortedMap<NodeId, Instant>,
     /// The last second run of each member.
-    twins: BTreeMap<NodeId, Twin>,
+    twins: SortedMap<NodeId, Twin>,
     /// The time at which `runs` are to be stored, if they have changed.
     store_at: Option<Instant>,
 }
@@ -113,8 +114,8 @@ impl Copies {
             began,
             asking: is_asking.then_some(Asking { missing, ask_at: core.now, until }),
             known_to: BTreeSet::new(),
-            asked_at: BTreeMap::new(),
-            twins: BTreeMap::new(),
+            asked_at: SortedMap::new(),
+            twins: SortedMap::new(),
             store_at: None,
         });
         self.ask_for_verdicts(core);

@@ -11,13 +11,13 @@
 //! The choice is only a time until which the leaders stay spread. All nodes are told it, so a new meta leader goes on
 //! from there, and nothing is stored.
 
-use alloc::collections::BTreeMap;
 use core::mem;
 use core::time::Duration;
 
 use super::handover;
 use crate::id::NodeId;
 use crate::node::shared::Core;
+use crate::tables::SortedMap;
 use crate::time::Instant;
 use crate::wire::{LeadersMessage, Load, PeerMessage};
 
@@ -37,7 +37,7 @@ pub(crate) struct Spreading {
     /// The number of own loads in a row that were at the limit.
     limit_count: u32,
     /// The answers to the last question.
-    reports: BTreeMap<NodeId, Load>,
+    reports: SortedMap<NodeId, Load>,
     spread_until: Instant,
 }
 
@@ -51,7 +51,7 @@ impl Spreading {
         let is_limit: bool = own.executor_percent >= LIMIT_PERCENT;
         self.own = own;
         self.limit_count = if is_limit { self.limit_count.saturating_add(1) } else { 0 };
-        let reports: BTreeMap<NodeId, Load> = mem::take(&mut self.reports);
+        let reports: SortedMap<NodeId, Load> = mem::take(&mut self.reports);
         if !core.is_meta_leader() {
             return;
         }

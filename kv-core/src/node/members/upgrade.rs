@@ -15,7 +15,6 @@
 //!
 //! From level 1 on the meta leader also writes the addresses of members that have moved into the log.
 
-use alloc::collections::BTreeMap;
 use alloc::format;
 use alloc::string::ToString as _;
 use alloc::vec::Vec;
@@ -29,6 +28,7 @@ use crate::node::shared::Core;
 use crate::node::shared::waiting::Hold;
 use crate::node::{Event, Output};
 use crate::storage::{Recovered, StorageRequest};
+use crate::tables::SortedMap;
 use crate::time::Instant;
 use crate::wire::{
     AdminReply, ClientReply, LevelMessage, Levels, MemberLevel, PeerMessage, Refusal,
@@ -53,12 +53,12 @@ pub(crate) struct Upgrade {
     /// As meta leader: the raise that is under way.
     rise: Option<Rise>,
     /// As meta leader: the last answers of the members.
-    heard: BTreeMap<NodeId, (Instant, MemberLevel)>,
+    heard: SortedMap<NodeId, (Instant, MemberLevel)>,
     told_at: Option<Instant>,
     /// Until then an operator wants to know the levels.
     interest: Option<Instant>,
     /// As meta leader: the addresses that the log has.
-    located: BTreeMap<NodeId, Address>,
+    located: SortedMap<NodeId, Address>,
 }
 
 /// A raise of the cluster.

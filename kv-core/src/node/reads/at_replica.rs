@@ -48,6 +48,7 @@ use crate::node::shared::waiting::Question;
 use crate::observe::Stage;
 use crate::op::Key;
 use crate::storage::{Read, StorageRequest};
+use crate::tables::SortedMap;
 use crate::time::Instant;
 use crate::wire::{
     ClientReply, Elsewhere, PeerMessage, ReadLevel, Refusal, SafeTime, SafeTimeMessage,
@@ -231,7 +232,7 @@ impl Level {
 #[derive(Debug, Default)]
 pub(crate) struct ReplicaReads {
     last_number: u64,
-    shards: BTreeMap<ShardId, Level>,
+    shards: SortedMap<ShardId, Level>,
     open: BTreeSet<ShardId>,
     waiting_count: usize,
     waiting_bytes: usize,

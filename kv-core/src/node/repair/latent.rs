@@ -24,7 +24,6 @@
 //!
 //! **What this leaves out:** damage that a request has met. Its repair cannot wait.
 
-use alloc::collections::BTreeMap;
 use core::time::Duration;
 
 use crate::gossip::MemberState;
@@ -33,6 +32,7 @@ use crate::node::shared::Core;
 use crate::node::shared::phase::Phase;
 use crate::node::shared::replica::Replica;
 use crate::storage::StorageDamage;
+use crate::tables::SortedMap;
 use crate::time::Instant;
 
 /// The interval between two checks of the other nodes.
@@ -54,7 +54,7 @@ pub(crate) struct Finding {
     /// The time of the next check.
     look_at: Instant,
     /// The commit index of each shard at the last check.
-    committed: BTreeMap<ShardId, LogIndex>,
+    committed: SortedMap<ShardId, LogIndex>,
     /// The time since which the others can do without this node; none while they cannot.
     spared_since: Option<Instant>,
 }
@@ -62,7 +62,7 @@ pub(crate) struct Finding {
 impl LatentDamage {
     /// The store has found damage in data that no request has needed.
     pub(crate) fn on_found(&mut self, core: &mut Core, damage: StorageDamage) {
-        let (look_at, committed) = (core.now, BTreeMap::new());
+        let (look_at, committed) = (core.now, SortedMap::new());
         self.found.get_or_insert(Finding { damage, look_at, committed, spared_since: None });
     }
 

@@ -3,7 +3,6 @@
 //! Nodes tell each other their clocks in frames that leave anyway. The last word of a member counts for as long as it
 //! is one, moved on by the monotonic clock. Of two clocks nobody can tell the wrong one.
 
-use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use core::time::Duration;
 
@@ -12,6 +11,7 @@ use super::phase::Phase;
 use crate::id::NodeId;
 use crate::node::{Event, Output};
 use crate::oracle::Clocks;
+use crate::tables::SortedMap;
 use crate::time::Instant;
 use crate::wire::{PeerFrame, PeerMessage};
 
@@ -26,10 +26,10 @@ const REPORT_AFTER: Duration = Duration::from_secs(5);
 /// The clocks of the other members, each as its distance from the own monotonic one in milliseconds.
 #[derive(Debug, Default)]
 pub(crate) struct OtherClocks {
-    offsets: BTreeMap<NodeId, i64>,
+    offsets: SortedMap<NodeId, i64>,
     /// The range in which the own clock would be a median of all.
     middle: Option<[i64; 2]>,
-    told_at: BTreeMap<NodeId, Instant>,
+    told_at: SortedMap<NodeId, Instant>,
     looks_wrong_since: Option<Instant>,
     is_wrong: bool,
 }

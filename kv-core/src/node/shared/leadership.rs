@@ -11,7 +11,7 @@
 //! the step was taken. So the lease is checked again when the store has answered; if it has expired
 //! by then, the read starts again and waits for a round like any other.
 
-use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::collections::BTreeSet;
 use alloc::sync::Arc;
 use core::cmp::Reverse;
 use core::time::Duration;
@@ -20,6 +20,7 @@ use super::Core;
 use super::replica::Replica;
 use crate::id::{NodeId, Round, ShardId};
 use crate::raft::Role;
+use crate::tables::SortedMap;
 use crate::zones::Zones;
 
 /// The silence after which a node is not expected to store anything soon: three times the usual
@@ -27,7 +28,7 @@ use crate::zones::Zones;
 const REACH_MAX: Duration = Duration::from_secs(3);
 
 /// The number of leaderships that each node was given in a step.
-pub(crate) type Given = BTreeMap<NodeId, usize>;
+pub(crate) type Given = SortedMap<NodeId, usize>;
 
 impl Core {
     /// The next round, which has not begun yet.

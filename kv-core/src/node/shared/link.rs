@@ -17,7 +17,7 @@
 //! follows the asking node in the listed term, and has heard an append of that term. Only the other
 //! shards can be exceptions, so the peer checks only those.
 
-use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 use core::mem;
 use core::time::Duration;
@@ -26,7 +26,7 @@ use super::echo::Echo;
 use super::failures::Failures;
 use crate::id::{Address, Incarnation, Round, ShardId, Term};
 use crate::storage::StateHash;
-use crate::tables::{ShardSet, ShardTerms};
+use crate::tables::{ShardSet, ShardTerms, SortedMap};
 use crate::time::Instant;
 use crate::wire::{Lead, PeerMessage};
 
@@ -65,7 +65,7 @@ pub(crate) struct Link {
     /// Notices that the peer has stopped asking for confirmations of its list.
     pub(crate) signs: Watch,
     /// State hashes of replicas that follow the peer, to be sent with the next confirmation.
-    pub(crate) untold: BTreeMap<ShardId, StateHash>,
+    pub(crate) untold: SortedMap<ShardId, StateHash>,
     /// The last time that the peer said that it was started with a zone.
     pub(crate) zone_reported_at: Option<Instant>,
 }
@@ -149,7 +149,7 @@ impl Link {
             answers: Watch::default(),
             theirs: None,
             signs: Watch::default(),
-            untold: BTreeMap::new(),
+            untold: SortedMap::new(),
         }
     }
 

@@ -41,7 +41,7 @@ pub(super) mod wait_queues;
 pub(super) mod waiting;
 pub(super) mod watermark;
 
-use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::collections::BTreeSet;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
@@ -52,7 +52,7 @@ use crate::index::Schema;
 use crate::observe::{Host, Recorder};
 use crate::rng::Rng;
 use crate::storage::{HardState, LogCounters};
-use crate::tables::ShardSet;
+use crate::tables::{ShardSet, SortedMap};
 use crate::time::Instant;
 use crate::wire::PeerFrame;
 use batches::WaitingBatch;
@@ -103,7 +103,7 @@ pub(super) struct Core {
     pub(super) zones: Arc<crate::zones::Zones>,
     /// The zone that this node was started with.
     pub(super) own_zone: Option<alloc::string::String>,
-    pub(super) links: BTreeMap<NodeId, Link>,
+    pub(super) links: SortedMap<NodeId, Link>,
     pub(super) rounds: Rounds,
     /// True if the links must learn anew which shards this node leads.
     pub(super) is_leads_stale: bool,
@@ -118,9 +118,9 @@ pub(super) struct Core {
     /// own.
     pub(super) replica_count: u64,
     /// The replicas that are being given up.
-    pub(super) removing: BTreeMap<ShardId, Removing>,
+    pub(super) removing: SortedMap<ShardId, Removing>,
     /// The hard states of removed replicas, which stay for ever.
-    pub(super) removed: BTreeMap<ShardId, HardState>,
+    pub(super) removed: SortedMap<ShardId, HardState>,
     /// The shards that the end of the step must look at.
     pub(super) touched: ShardSet,
     /// The shards that were touched since the last [`Node::check_touched`](crate::node::Node::check_touched).
@@ -180,15 +180,15 @@ impl Core {
             meta_leader: None,
             zones: Default::default(),
             own_zone: None,
-            links: BTreeMap::new(),
+            links: SortedMap::new(),
             rounds: Rounds::new(rng.next_u64()),
             is_leads_stale: false,
             gossip: None,
             schema: Arc::default(),
             replicas: Replicas::default(),
             replica_count: 0,
-            removing: BTreeMap::new(),
-            removed: BTreeMap::new(),
+            removing: SortedMap::new(),
+            removed: SortedMap::new(),
             touched: ShardSet::default(),
             unchecked: ShardSet::default(),
             deadlines: BTreeSet::new(),

@@ -3,14 +3,13 @@
 //! With many shards such notices would be more messages than the entries, which carry them too. So the shards take
 //! turns, and one that has had entries since its last turn leaves the notice to its next entry.
 
-use alloc::collections::BTreeMap;
 use core::time::Duration;
 
 use super::link::Link;
 use super::replica::Replicas;
 use crate::id::{NodeId, ShardId};
 use crate::raft::Group;
-use crate::tables::ShardSet;
+use crate::tables::{ShardSet, SortedMap};
 use crate::time::Instant;
 
 /// The number of shards with notices that need no turns.
@@ -59,7 +58,7 @@ impl CommitNotices {
     pub(crate) fn tell(
         &mut self,
         now: Instant,
-        links: &BTreeMap<NodeId, Link>,
+        links: &SortedMap<NodeId, Link>,
         replicas: &mut Replicas,
         touched: &mut ShardSet,
     ) {

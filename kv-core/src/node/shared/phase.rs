@@ -1,10 +1,9 @@
 //! The phases in the life of a node.
 
-use alloc::collections::BTreeMap;
-
 use crate::cluster::ClusterRecord;
 use crate::id::{Incarnation, NodeId};
 use crate::storage::StorageDamage;
+use crate::tables::SortedMap;
 use crate::time::Instant;
 
 /// A node that belongs to no cluster yet.
@@ -13,7 +12,7 @@ use crate::time::Instant;
 #[derive(Debug)]
 pub(crate) struct Formation {
     /// The nodes that reported that they belong to no cluster.
-    pub(crate) empty: BTreeMap<NodeId, Incarnation>,
+    pub(crate) empty: SortedMap<NodeId, Incarnation>,
     /// The record of the cluster, while it is being made durable.
     pub(crate) storing: Option<ClusterRecord>,
     /// The time at which to ask the others again.
@@ -22,7 +21,7 @@ pub(crate) struct Formation {
 
 impl Formation {
     pub(crate) fn new(now: Instant) -> Self {
-        Self { empty: BTreeMap::new(), storing: None, query_at: now }
+        Self { empty: SortedMap::new(), storing: None, query_at: now }
     }
 }
 

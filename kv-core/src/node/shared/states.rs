@@ -6,6 +6,7 @@ use alloc::vec::Vec;
 use crate::id::{LogIndex, NodeId};
 use crate::raft::Configuration;
 use crate::storage::StateHash;
+use crate::tables::SortedMap;
 
 /// The number of checkpoints that are kept. Replicas that are further behind cannot be compared.
 const CHECKPOINTS_MAX: usize = 4;
@@ -14,7 +15,7 @@ const CHECKPOINTS_MAX: usize = 4;
 #[derive(Debug, Default)]
 pub(crate) struct States {
     /// The newest checkpoints, each with the hashes of the replicas. A follower knows only its own.
-    hashes: BTreeMap<LogIndex, BTreeMap<NodeId, u64>>,
+    hashes: BTreeMap<LogIndex, SortedMap<NodeId, u64>>,
     /// The checkpoint at which no state can have a majority, if there is one.
     pub(crate) undecided: Option<LogIndex>,
 }

@@ -28,6 +28,7 @@ use crate::id::{LogIndex, NodeId, ShardId, Term};
 use crate::machine::{ChunkRefusal, SnapshotChunk};
 use crate::raft::Timings;
 use crate::storage::{InstalledState, SnapshotId, StorageRequest};
+use crate::tables::SortedMap;
 use crate::wire::{PeerMessage, SnapshotMessage, VERSION_PROBES};
 use retention::Retention;
 use window::{CHUNKS_MAX, Window};
@@ -44,7 +45,7 @@ const PATIENCE_HEARTBEATS: u32 = 3;
 #[derive(Debug, Default)]
 pub(crate) struct Snapshots {
     sending: BTreeMap<(ShardId, NodeId), Sending>,
-    receiving: BTreeMap<ShardId, Receiving>,
+    receiving: SortedMap<ShardId, Receiving>,
     pub(super) retention: Retention,
 }
 

@@ -3,11 +3,11 @@
 //! A disk that has been slow for five seconds must be a finding, and no other disk may be one. Some slow
 //! request must name such a disk as its cause.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use kv_core::node::Node;
 use kv_core::observe::{Overview, Sighting, Sightings, Topic};
+use kv_core::tables::SortedMap;
 
 use crate::engine::{Check, ProcessId, Step, Violation};
 
@@ -26,7 +26,7 @@ struct Disk {
 /// The state of the check.
 #[derive(Debug, Default)]
 pub(in crate::kv) struct Diagnosis {
-    disks: BTreeMap<ProcessId, Disk>,
+    disks: SortedMap<ProcessId, Disk>,
     /// The time at which all faults end, which is not reported for each disk.
     healed_at: u64,
     named_count: u64,

@@ -9,6 +9,7 @@ use kv_core::cluster::ClusterMap;
 use kv_core::id::{Incarnation, LogId, LogIndex, NodeId, ShardId, Term};
 use kv_core::node::{Event, Node};
 use kv_core::raft::{Configuration, Role};
+use kv_core::tables::SortedMap;
 
 use crate::engine::{Check, ProcessId, Violation};
 use crate::kv::note::Applied;
@@ -47,13 +48,13 @@ struct Committed {
 /// The invariants of all shards.
 #[derive(Debug, Default)]
 pub(in crate::kv) struct Invariants {
-    shards: BTreeMap<ShardId, Past>,
+    shards: SortedMap<ShardId, Past>,
     /// Shards that each server leads.
-    leading: BTreeMap<ProcessId, BTreeMap<ShardId, Term>>,
+    leading: SortedMap<ProcessId, SortedMap<ShardId, Term>>,
     /// Number of crashes of each server.
-    crashes: BTreeMap<ProcessId, u32>,
+    crashes: SortedMap<ProcessId, u32>,
     /// The life of the data directory with which each node took part.
-    incarnations: BTreeMap<NodeId, Incarnation>,
+    incarnations: SortedMap<NodeId, Incarnation>,
     /// Replicas that were made to apply entries that are not in their logs, and still hold them.
     misapplied: BTreeSet<(ProcessId, ShardId)>,
     /// Number of times that this was done, and that it was found.
@@ -68,7 +69,7 @@ fn violation(check: &'static str, detail: String) -> Result<(), Violation> {
 impl Invariants {
     /// Servers that lead something.
     pub(in crate::kv) fn leaders(&self) -> Vec<ProcessId> {
-        let leads = |(_, shards): &(&ProcessId, &BTreeMap<ShardId, Term>)| !shards.is_empty();
+        let leads = |(_, shards): &(&ProcessId, &SortedMap<ShardId, Term>)| !shards.is_empty();
         self.leading.iter().filter(leads).map(|(server, _)| *server).collect()
     }
 

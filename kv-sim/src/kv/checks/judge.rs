@@ -10,6 +10,7 @@ use kv_core::machine::{Summary, Transactions};
 use kv_core::node::ShardStatus;
 use kv_core::op::{Found, Key};
 use kv_core::ring;
+use kv_core::tables::SortedMap;
 use kv_core::values::Datum;
 
 use crate::engine::{Check, FaultKind, ProcessId, World};
@@ -38,7 +39,7 @@ pub(in crate::kv) fn durability(
         return Check::skipped(name, format!("{server} is down"));
     }
     let may_rot = scenario.faults.iter().any(|fault| fault.kind() == FaultKind::BitRot);
-    let mut promised: BTreeMap<ShardId, Vec<&Key>> = BTreeMap::new();
+    let mut promised: SortedMap<ShardId, Vec<&Key>> = SortedMap::new();
     for key in history.promised_keys() {
         promised.entry(ring::shard_of(key, scenario.cluster.shards)).or_default().push(key);
     }
@@ -143,12 +144,12 @@ pub(in crate::kv) fn refused(world: &World<'_, KvSystem>) -> Result<(), String> 
 pub(in crate::kv) fn equal_replicas(world: &World<'_, KvSystem>) -> Result<(), String> {
     let map = newest_map(world).ok_or("no server has the shard map")?;
     let replicas = replicas(world).map(|(_, replica)| (replica.node().identity().node, replica));
-    let replicas: BTreeMap<NodeId, &Replica> =
+    let replicas: SortedMap<NodeId, &Replica> =
         replicas.filter(|(node, _)| map.member(*node).is_some()).collect();
     if let Some((node, _)) = replicas.iter().find(|(_, replica)| replica.is_damaged()) {
         return Err(format!("{node} is not repaired"));
     }
-    let mut views: BTreeMap<ShardId, Vec<ShardStatus>> = BTreeMap::new();
+    let mut views: SortedMap<ShardId, Vec<ShardStatus>> = SortedMap::new();
     for status in replicas.values().flat_map(|replica| replica.node().status().shards) {
         views.entry(status.shard).or_default().push(status);
     }

@@ -1,10 +1,10 @@
 //! The places of leaders: how soon they move there, the load by which they spread, and the check of both.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use kv_core::id::ShardId;
 use kv_core::rng::Rng;
+use kv_core::tables::SortedMap;
 use kv_core::time::Instant;
 use kv_core::wire::Load;
 
@@ -84,7 +84,7 @@ pub(in crate::kv) fn judge(wanted: Leaders, timeline: &Timeline) -> Check {
         let count: usize = move_count(&shard);
         return Check::fail(NAME, format!("{shard} got {count} new leaders under a steady load"));
     }
-    let mut counts: BTreeMap<ProcessId, usize> = BTreeMap::new();
+    let mut counts: SortedMap<ProcessId, usize> = SortedMap::new();
     for leader in timeline.groups().filter_map(|shard| timeline.leader(shard, end)) {
         *counts.entry(leader).or_default() += 1;
     }

@@ -1,9 +1,10 @@
 //! Changes of the members, and their effect.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use kv_core::cluster::{ClusterMap, MemberState};
 use kv_core::id::{NodeId, ShardId};
+use kv_core::tables::SortedMap;
 
 use crate::engine::{Check, MemberChange, Membership, ProcessId, World};
 use crate::kv::checks::invariants::Invariants;
@@ -14,7 +15,7 @@ use crate::kv::system::KvSystem;
 /// Results of the operators.
 #[derive(Debug, Default)]
 pub(in crate::kv) struct Changes {
-    complete: BTreeMap<MemberChange, u64>,
+    complete: SortedMap<MemberChange, u64>,
     returned: u64,
     refused: u64,
 }

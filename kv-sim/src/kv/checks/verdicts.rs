@@ -1,7 +1,8 @@
 //! The results of checks that are made all the time and do not end the run, so that one hides no other.
 
-use std::collections::BTreeMap;
 use std::fmt::Display;
+
+use kv_core::tables::SortedMap;
 
 use crate::engine::Check;
 
@@ -13,7 +14,7 @@ pub(in crate::kv) fn dated(now: u64, mistake: impl Display) -> String {
 /// The number of cases and the first mistake of each check that was made.
 #[derive(Debug, Default)]
 pub(in crate::kv) struct Verdicts {
-    checks: BTreeMap<&'static str, (u64, Option<String>)>,
+    checks: SortedMap<&'static str, (u64, Option<String>)>,
     /// The true time of the cases that are judged.
     pub(in crate::kv) now: u64,
 }

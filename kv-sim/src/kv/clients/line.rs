@@ -1,10 +1,9 @@
 //! The connections of a client to the nodes: they turn a router's requests into frames, and frames into its inputs.
 
-use std::collections::BTreeMap;
-
 use kv_core::client::RouterInput;
 use kv_core::codec;
 use kv_core::id::Address;
+use kv_core::tables::SortedMap;
 use kv_core::wire::{
     self, ClientRequest, Context, Frame, ReadBatcher, ReplyFrame, RequestFrame, RequestPacker,
     VERSION_NEWEST,
@@ -35,7 +34,7 @@ pub(crate) enum Framing {
 #[derive(Debug)]
 pub(crate) struct Line {
     framing: Framing,
-    packers: BTreeMap<ProcessId, (RequestPacker, ReadBatcher)>,
+    packers: SortedMap<ProcessId, (RequestPacker, ReadBatcher)>,
     /// Added to correlation numbers, so that a restarted client ignores the replies to its earlier lives.
     pub(crate) correlation_base: u64,
     /// The last node that replied.
@@ -50,7 +49,7 @@ impl Line {
     pub(crate) fn new(framing: Framing) -> Self {
         Self {
             framing,
-            packers: BTreeMap::new(),
+            packers: SortedMap::new(),
             correlation_base: 0,
             heard_from: ProcessId::Server(0),
             attempt_count: 0,
@@ -134,7 +133,7 @@ impl Line {
 
     /// Sends the packed requests at the end of a step.
     pub(crate) fn flush(&mut self, out: &mut Outbox<Note>) {
-        for (to, (packer, batcher)) in &mut self.packers {
+        for (to, (packer, batcher)) in self.packers.iter_mut() {
             std::iter::from_fn(|| batcher.take()).for_each(|it| pack(packer, it));
             packer.frames().for_each(|frame| out.send(*to, wire::encode(&frame).into()));
         }

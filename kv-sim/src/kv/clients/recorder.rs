@@ -1,9 +1,9 @@
 //! The history of clients that check their own responses. It only counts: a violation ends the run at once.
 
 use std::any::Any;
-use std::collections::BTreeMap;
 
 use kv_core::op::Key;
+use kv_core::tables::SortedMap;
 
 use crate::engine::{Check, Completion, Operations};
 use crate::kv::checks::timeline::Timeline;
@@ -57,7 +57,7 @@ pub(crate) enum Proof {
 pub(crate) struct Recorder {
     checks: Checks,
     operations: Operations,
-    proofs: BTreeMap<Proof, u64>,
+    proofs: SortedMap<Proof, u64>,
 }
 
 impl Recorder {

@@ -2,9 +2,9 @@
 //!
 //! The operator reads the refusal, and puts back what the disk held before. Any other refusal fails the run.
 
-use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use kv_core::tables::SortedMap;
 use kv_storage::vfs::{SimDisk, Vfs as _, read_all};
 
 use crate::engine::{Check, ProcessId};
@@ -57,7 +57,7 @@ pub(in crate::kv) struct Copies(Arc<Mutex<Shelf>>);
 struct Shelf {
     last: Image,
     /// The contents that copies have replaced.
-    replaced: BTreeMap<ProcessId, Image>,
+    replaced: SortedMap<ProcessId, Image>,
     refused_count: u64,
     /// A server that was refused on its own disk.
     wronged: Option<ProcessId>,

@@ -4,11 +4,11 @@
 //! The check therefore runs when a message arrives, and takes no time. A caller's first message to a process opens a
 //! connection, which keeps the cluster id of that moment, as a real one does.
 
-use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 
 use kv_core::client::ClusterPin;
 use kv_core::id::ClusterId;
+use kv_core::tables::SortedMap;
 use kv_core::wire::{self, Frame};
 
 use crate::engine::ProcessId;
@@ -22,12 +22,12 @@ pub(in crate::kv) type HomeCluster = Arc<OnceLock<ClusterId>>;
 pub(in crate::kv) struct Handshakes {
     home: HomeCluster,
     /// The cluster id that each caller was told.
-    stated: BTreeMap<ProcessId, Option<ClusterId>>,
+    stated: SortedMap<ProcessId, Option<ClusterId>>,
 }
 
 impl Handshakes {
     pub(in crate::kv) fn new(home: HomeCluster) -> Self {
-        Self { home, stated: BTreeMap::new() }
+        Self { home, stated: SortedMap::new() }
     }
 
     /// Returns whether the sender would have sent this message to a process that is now in `cluster`.

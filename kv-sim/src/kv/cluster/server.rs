@@ -23,6 +23,7 @@ use kv_core::id::{Address, ClusterId, Incarnation, NodeId};
 use kv_core::level::Level;
 use kv_core::node::{Arrival, LeaseConfig, Node, NodeConfig, Start};
 use kv_core::storage::{Recovered, StorageDamage};
+use kv_core::tables::SortedMap;
 use kv_core::time::Instant;
 use kv_core::wire::{self, Added, ClientReply, Frame, Refusal, ReplyFrame};
 use kv_storage::mutants::Mutants;
@@ -239,7 +240,7 @@ pub(in crate::kv) fn node_config(cluster: &Cluster, identity: &Identity) -> Node
     // A removed node that knows of its removal finds itself in no list of members.
     let own = identity.map.iter().filter_map(|map| map.address(identity.node));
     let members = own.map(|address| (identity.node, address.clone())).chain(members);
-    let peers: BTreeMap<NodeId, Address> = match &identity.cluster {
+    let peers: SortedMap<NodeId, Address> = match &identity.cluster {
         None => founders.collect(),
         Some(_) => members.collect(),
     };

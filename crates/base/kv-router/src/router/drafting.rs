@@ -4,7 +4,7 @@
 //! transaction that has only read its drafts needs no entry in a log for that: one confirmed read on each shard under
 //! the same grant shows that all its locks were held at one time.
 
-use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 use core::time::Duration;
 
@@ -13,6 +13,7 @@ use kv_types::level::FormatLevel;
 use kv_types::op::{KEY_BYTES_MAX, Key};
 use kv_types::read::{Fetch, Fetched, Need, Run};
 use kv_types::ring;
+use kv_types::tables::SortedMap;
 use kv_types::time::Instant;
 use kv_types::txn::{AbortReason, Grant};
 use kv_types::values::{KeyOp, Lack, Moment, Op, Script, SetOp, StringOp};
@@ -55,7 +56,7 @@ impl Router {
         let Some((_, shard_count)) = self.identify(handle) else { return };
         let Some(txn) = self.txns.get_mut(&handle) else { return };
         if txn.drafts.plan.is_none() {
-            let mut shards: BTreeMap<ShardId, Vec<Key>> = BTreeMap::new();
+            let mut shards: SortedMap<ShardId, Vec<Key>> = SortedMap::new();
             // A key that is too long fails only if it is used.
             for key in
                 BTreeSet::from_iter(keys.iter().filter(|key| key.bytes.len() <= KEY_BYTES_MAX))

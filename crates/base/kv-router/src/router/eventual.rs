@@ -85,7 +85,7 @@ impl Router {
         self.homes
             .silent
             .retain(|node, _| self.members.contains(node) || self.config.endpoints.contains(node));
-        for (to, tried_at) in &mut self.homes.silent {
+        for (to, tried_at) in self.homes.silent.iter_mut() {
             if self.now >= *tried_at + self.config.attempt_timeout {
                 (*tried_at, self.last_correlation) = (self.now, self.last_correlation + 1);
                 let request =

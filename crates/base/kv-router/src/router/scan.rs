@@ -67,8 +67,8 @@ impl Router {
     /// was one.
     pub(super) fn on_scan_deadline(&mut self, call: CallId, last: Option<Refusal>) {
         let parts = self.scans.get(&call).into_iter().flat_map(|scan| scan.parts.values());
-        let mut refusals = parts.filter_map(|id| self.jobs.get(id)?.last_refusal.clone());
-        let last = refusals.next().or(last);
+        let refusal = parts.filter_map(|id| self.jobs.get(id)?.last_refusal.clone()).next();
+        let last = refusal.or(last);
         self.end_scan(call, Err(CallError::Unavailable { last }));
     }
 

@@ -79,15 +79,17 @@ impl Router {
 
     /// Starts the calls for which there is room now.
     pub(super) fn move_lines(&mut self) {
-        while let Some((node, id)) = self
-            .throttles
-            .iter_mut()
-            .find_map(|(node, throttle)| Some((*node, throttle.next(self.now)?)))
-        {
+        while let Some((node, id)) = self.next_unthrottled() {
             self.jobs.get_mut(&id).expect("a job that ends leaves its line").passage =
                 Passage::In(node, self.now);
             self.advance(id);
         }
+    }
+
+    fn next_unthrottled(&mut self) -> Option<(NodeId, CallId)> {
+        self.throttles
+            .iter_mut()
+            .find_map(|(node, throttle)| Some((*node, throttle.next(self.now)?)))
     }
 
     pub(super) fn throttle_at(&mut self, address: &Address) -> Option<&mut Throttle> {

@@ -19,6 +19,7 @@ use kv_types::index::{self, Index, Schema, Select, Selection, Shape, Source};
 use kv_types::op::{Key, Page};
 use kv_types::read::{Fetch, Need, Run};
 use kv_types::ring;
+use kv_types::tables::SortedMap;
 use kv_types::txn::{AbortReason, LockMode};
 use kv_types::values::{Done, HashOp, Op, Output, StringOp};
 use kv_types::wire::TxnRequest;
@@ -173,7 +174,7 @@ impl Router {
             return None;
         }
         let txn = self.txns.get(&handle)?;
-        let mut questions: BTreeMap<ShardId, Run> = BTreeMap::new();
+        let mut questions: SortedMap<ShardId, Run> = SortedMap::new();
         for (key, name) in txn.unknown_fields(shape) {
             // One field at a time, because four large ones exceed the limit of a result.
             let run =
@@ -193,7 +194,7 @@ impl Router {
     /// while it waits for drafts or for a timestamp.
     fn has_drafted_fields(&mut self, handle: TxnHandle, shape: &Shape, shard_count: u32) -> bool {
         let Some(txn) = self.txns.get_mut(&handle) else { return false };
-        let mut unknown: BTreeMap<ShardId, Vec<Key>> = BTreeMap::new();
+        let mut unknown: SortedMap<ShardId, Vec<Key>> = SortedMap::new();
         for (key, _) in
             txn.unknown_fields(shape).filter(|(key, _)| !txn.drafts.undrafted.contains(key))
         {

@@ -2,7 +2,7 @@
 //!
 //! A rule looks at the last seconds only, so a finding appears soon after its cause and goes with it.
 
-use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::collections::BTreeSet;
 use alloc::string::{String, ToString as _};
 use alloc::vec::Vec;
 use alloc::{format, vec};
@@ -19,6 +19,7 @@ use super::words::{listed, time};
 use crate::availability::few_copies;
 use crate::id::{NodeId, ShardId};
 use crate::status::Status;
+use crate::tables::SortedMap;
 use Severity::{Critical, Note, Warning};
 
 /// The mean time of a sync, or of a stage, from which on it is named: many times that of a rotating disk.
@@ -419,7 +420,7 @@ impl Findings {
 
     fn links(&mut self, all: &Sightings, running: &BTreeSet<NodeId>) {
         // The worse side speaks for a pair. Links to a member that is down are no news.
-        let mut pairs: BTreeMap<[NodeId; 2], (u64, u64)> = BTreeMap::new();
+        let mut pairs: SortedMap<[NodeId; 2], (u64, u64)> = SortedMap::new();
         for (node, peer) in all.contacts().filter(|(_, peer)| running.contains(&peer.node)) {
             let worst = pairs.entry([node.min(peer.node), node.max(peer.node)]).or_default();
             *worst = (worst.0.max(peer.unanswered_micros), worst.1.max(peer.round_trip_micros));
@@ -512,7 +513,7 @@ impl Findings {
     }
 
     fn lags(&mut self, all: &Sightings) {
-        let mut behind: BTreeMap<NodeId, (u64, ShardId)> = BTreeMap::new();
+        let mut behind: SortedMap<NodeId, (u64, ShardId)> = SortedMap::new();
         for entry in &all.map.shards {
             for (node, lag) in all.lags(entry.shard).filter(|it| entry.voters.contains(&it.0)) {
                 let worst = behind.entry(node).or_default();

@@ -1,6 +1,6 @@
 //! How well a cluster is prepared for a disaster: the loss of a zone, or of everything.
 
-use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::collections::BTreeSet;
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -15,6 +15,7 @@ use super::words::{listed, time};
 use crate::availability;
 use crate::cluster::ShardEntry;
 use crate::id::{NodeId, ShardId};
+use crate::tables::SortedMap;
 use crate::zones::Zones;
 
 /// How much longer than two intervals a backup may take before it counts as overdue.
@@ -37,7 +38,7 @@ pub struct ZoneView {
 impl ZoneView {
     pub(super) fn all(all: &Sightings, running: &BTreeSet<NodeId>) -> Vec<Self> {
         let Some(zones) = all.zones() else { return Vec::new() };
-        let mut members: BTreeMap<&String, Vec<NodeId>> = BTreeMap::new();
+        let mut members: SortedMap<&String, Vec<NodeId>> = SortedMap::new();
         zones.members.iter().for_each(|(node, zone)| members.entry(zone).or_default().push(*node));
         let view = |(name, nodes): (&String, Vec<NodeId>)| {
             let is_at_risk = |entry: &&ShardEntry| {

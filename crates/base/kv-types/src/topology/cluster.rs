@@ -27,7 +27,6 @@
 //!
 //! **What this leaves out:** a way to take back a removal.
 
-use alloc::collections::BTreeMap;
 use alloc::string::String;
 use alloc::vec::Vec;
 
@@ -36,6 +35,7 @@ use serde::{Deserialize, Serialize};
 use crate::base::damage::StorageDamage;
 use crate::id::{Address, ClusterId, Epoch, Incarnation, LogIndex, NodeId, ShardId};
 use crate::level::FormatLevel;
+use crate::tables::SortedMap;
 
 /// A member of the cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -319,7 +319,7 @@ impl ClusterMap {
     pub fn keep_addresses(&mut self, before: &Self) {
         let members = before.members.iter().map(|member| (member.id, &member.address));
         let removed = before.removed.iter().map(|removed| (removed.id, &removed.address));
-        let known: BTreeMap<_, _> = removed.chain(members).collect();
+        let known: SortedMap<_, _> = removed.chain(members).collect();
         let members = self.members.iter_mut().map(|member| (member.id, &mut member.address));
         let removed = self.removed.iter_mut().map(|removed| (removed.id, &mut removed.address));
         for (id, address) in members.chain(removed) {

@@ -16,7 +16,6 @@
 
 mod series;
 
-use alloc::collections::BTreeMap;
 use alloc::vec;
 use core::mem;
 use core::time::Duration;
@@ -28,6 +27,7 @@ use crate::node::shared::Core;
 use crate::node::shared::echo::Echo;
 use crate::node::shared::replica::Replica;
 use crate::observe::Demotion;
+use crate::tables::SortedMap;
 use crate::time::Instant;
 use crate::wire::{PeerMessage, Probe, ProbeReply};
 use series::{PROBES_PER_HEARTBEAT, Series, quorum_time, time_limit};
@@ -95,7 +95,7 @@ pub(crate) struct Slowness {
     comparison_count: u64,
     own: Option<Series>,
     /// This node's part in the latest comparison of each peer.
-    invited: BTreeMap<NodeId, Series>,
+    invited: SortedMap<NodeId, Series>,
     busy: Backoff,
     probation: Backoff,
     demotion: Option<(Instant, Demotion)>,

@@ -4,7 +4,6 @@
 //! Probes leave at a fixed rate, and each is timed from the moment when it was due. A reply covers all earlier probes.
 //! So delay, packet loss, a saturated link, a slow processor and a paused process all show up as time.
 
-use alloc::collections::BTreeMap;
 use core::cmp::Reverse;
 use core::time::Duration;
 
@@ -12,6 +11,7 @@ use bytes::Bytes;
 
 use crate::id::{NodeId, ShardId};
 use crate::node::shared::Core;
+use crate::tables::SortedMap;
 use crate::time::Instant;
 use crate::wire::{PeerMessage, Probe, ProbeReply};
 
@@ -42,7 +42,7 @@ pub(super) struct Series {
     begun_at: Instant,
     /// The time of the next probe; none once the series has ended.
     pub(super) due_at: Option<Instant>,
-    replies: BTreeMap<NodeId, Replies>,
+    replies: SortedMap<NodeId, Replies>,
 }
 
 impl Series {
@@ -60,7 +60,7 @@ impl Series {
             padding,
             begun_at: now,
             due_at: Some(now),
-            replies: BTreeMap::new(),
+            replies: SortedMap::new(),
         }
     }
 

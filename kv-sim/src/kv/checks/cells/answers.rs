@@ -1,6 +1,6 @@
 //! The checks of each answer to a client, against the cells that the disks had while its request was open.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -10,6 +10,7 @@ use kv_core::keyspace::Setting;
 use kv_core::machine::LocalSummary;
 use kv_core::op::{Direction, KEY_BYTES_MAX, Key, Page, Row, Value};
 use kv_core::ring;
+use kv_core::tables::SortedMap;
 use kv_core::time::Instant;
 use kv_core::values::{ErrorKind, Head, Kind, Op, Output};
 use kv_core::wire::{ClientReply, Refusal, RefusalClass};
@@ -33,7 +34,7 @@ pub(super) struct Open {
     pub(super) reached: Vec<NodeId>,
     fillers: Vec<NodeId>,
     /// All states of the key on each disk since then.
-    held: BTreeMap<NodeId, Vec<Bytes>>,
+    held: SortedMap<NodeId, Vec<Bytes>>,
     /// For a write: its entry, and then its result with the cell.
     pub(super) index: Option<LogIndex>,
     pub(super) written: Option<(Result<Effect, ErrorKind>, State)>,
@@ -117,7 +118,7 @@ impl Observer {
         // A node that has taken over the address of a leaving one gets its own beacons, but never fills itself.
         let others = reached.iter().copied().filter(|host| *host != self.me);
         let fillers: Vec<NodeId> = others.filter(must_fill).collect();
-        let (begun, held) = ((self.clock, summary), BTreeMap::new());
+        let (begun, held) = ((self.clock, summary), SortedMap::new());
         let mut open = Open {
             subject,
             write,

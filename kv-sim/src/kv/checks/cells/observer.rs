@@ -13,6 +13,7 @@ use kv_core::id::{LogIndex, NodeId, RequestHandle};
 use kv_core::machine::LocalAnswer;
 use kv_core::op::Key;
 use kv_core::storage::Entry;
+use kv_core::tables::SortedMap;
 use kv_core::time::Instant;
 
 use super::answers::Open;
@@ -36,7 +37,7 @@ pub(crate) struct Observer {
     /// The node whose step is judged, and its clock.
     pub(super) me: NodeId,
     pub(super) clock: Instant,
-    pub(super) disks: BTreeMap<NodeId, Disk>,
+    pub(super) disks: SortedMap<NodeId, Disk>,
     /// The knowledge that the process of one node has of another node.
     pub(super) links: BTreeMap<(NodeId, NodeId), Link>,
     pub(super) open: BTreeMap<(NodeId, RequestHandle), Open>,

@@ -1,9 +1,10 @@
 //! The times at which one node asks for votes: soon if the process of its leader has ended, and else seldom.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use kv_core::id::{NodeId, ShardId};
+use kv_core::tables::SortedMap;
 use kv_core::time::Instant;
 use kv_core::wire::{PeerMessage, RaftMessage, VoteKind};
 
@@ -22,9 +23,9 @@ pub(super) struct Campaigns {
     /// The last arrival from another node.
     heard_at: Instant,
     /// The moments since then at which it has asked for pre-votes. Questions that waited for the disk leave together.
-    asked: BTreeMap<(ShardId, NodeId), BTreeSet<Instant>>,
+    asked: SortedMap<(ShardId, NodeId), BTreeSet<Instant>>,
     /// The groups whose leaders have ended, each with its leader and the time of that.
-    orphans: BTreeMap<ShardId, (NodeId, Instant)>,
+    orphans: SortedMap<ShardId, (NodeId, Instant)>,
 }
 
 impl Campaigns {
@@ -40,8 +41,8 @@ impl Campaigns {
                 )
             }),
             heard_at: Instant::ZERO,
-            asked: BTreeMap::new(),
-            orphans: BTreeMap::new(),
+            asked: SortedMap::new(),
+            orphans: SortedMap::new(),
         }
     }
 

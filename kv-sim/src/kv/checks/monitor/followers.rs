@@ -3,7 +3,7 @@
 //! A log that is released too early only costs a snapshot, and a learner that votes too early only stalls writes while
 //! another voter is away. No result shows either.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::time::Duration;
 
 use kv_core::id::{LogIndex, NodeId, ShardId, Term};
@@ -11,6 +11,7 @@ use kv_core::machine::configuration_in;
 use kv_core::node::{Node, ShardStatus};
 use kv_core::raft::Role;
 use kv_core::storage::{GroupWrite, StorageRequest};
+use kv_core::tables::SortedMap;
 use kv_core::time::Instant;
 use kv_core::wire::{PeerMessage, RaftMessage};
 
@@ -33,7 +34,7 @@ pub(super) struct Followers {
 struct Group {
     /// The last term that the node has led, and each follower's highest acknowledgement in it, with the last time.
     term: Term,
-    acknowledged: BTreeMap<NodeId, (LogIndex, Instant)>,
+    acknowledged: SortedMap<NodeId, (LogIndex, Instant)>,
     /// The index and size of the entries that this process has written and not released.
     sizes: VecDeque<(LogIndex, usize)>,
     /// The last entry that has begun a change of the voters.

@@ -8,6 +8,7 @@ use kv_core::level::Level;
 use kv_core::machine::Command;
 use kv_core::node::Node;
 use kv_core::storage::StorageRequest;
+use kv_core::tables::SortedMap;
 use kv_core::time::Instant;
 use kv_core::wire::{AdminRequest, ClientReply, ClientRequest, LevelMessage, PeerMessage, Refusal};
 
@@ -28,7 +29,7 @@ pub(super) struct Levels {
 }
 
 /// The last level that each member has said it knows.
-type Known = BTreeMap<NodeId, (Instant, Level)>;
+type Known = SortedMap<NodeId, (Instant, Level)>;
 
 /// A member that has not said within a time that it knows a level.
 fn unready(

@@ -6,6 +6,7 @@ use std::time::Duration;
 use kv_core::id::{RequestHandle, ShardId, Timestamp};
 use kv_core::machine::Summary;
 use kv_core::storage::StorageReply;
+use kv_core::tables::SortedMap;
 use kv_core::time::Instant;
 use kv_core::wire::{ClientReply, ClientRequest, PeerMessage, RaftMessage, Refusal};
 
@@ -43,9 +44,9 @@ pub(super) struct Limits {
     answer_time: Option<Duration>,
     arrivals: BTreeMap<RequestHandle, Instant>,
     /// The keys that each replica had swept, and had indexed for each index, after its last apply.
-    done: BTreeMap<ShardId, (u64, BTreeMap<u32, u64>)>,
+    done: SortedMap<ShardId, (u64, BTreeMap<u32, u64>)>,
     /// The time at which the work of each replica was due, and that of the first entry that has left it undone.
-    overdue: BTreeMap<ShardId, (u64, u64)>,
+    overdue: SortedMap<ShardId, (u64, u64)>,
 }
 
 impl Limits {
@@ -56,8 +57,8 @@ impl Limits {
             is_calm: scenario.faults.is_empty(),
             answer_time: scenario.answer_time.map(Duration::from_nanos),
             arrivals: BTreeMap::new(),
-            done: BTreeMap::new(),
-            overdue: BTreeMap::new(),
+            done: SortedMap::new(),
+            overdue: SortedMap::new(),
         }
     }
 

@@ -12,6 +12,7 @@ use kv_core::machine::Command;
 use kv_core::node::Node;
 use kv_core::raft::Configuration;
 use kv_core::storage::{Entry, HardState, Outcome};
+use kv_core::tables::SortedMap;
 use kv_core::txn::Decision;
 use kv_core::wire::{AdminRequest, ClientRequest, PeerMessage, RaftMessage};
 
@@ -40,7 +41,7 @@ pub(super) struct Logs {
     members: Vec<NodeId>,
     pub(super) map: Option<ClusterMap>,
     /// The durable lock of each node that has ever run.
-    locks: BTreeMap<NodeId, Level>,
+    locks: SortedMap<NodeId, Level>,
 }
 
 /// The state of one shard.

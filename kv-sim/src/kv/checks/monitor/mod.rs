@@ -55,7 +55,6 @@ mod stores;
 mod transactions;
 mod voters;
 
-use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -65,6 +64,7 @@ use kv_core::id::{LogIndex, NodeId, RequestHandle, ShardId};
 use kv_core::node::{Arrival, Event, Input, LinkState, Node, Output, ShardStatus};
 use kv_core::raft::Role;
 use kv_core::storage::{Entry, Outcome, Recovered, StorageReply};
+use kv_core::tables::SortedMap;
 use kv_core::time::Instant;
 use kv_core::wire::{ClientReply, ClientRequest, PeerFrame};
 
@@ -99,7 +99,7 @@ struct Records {
     /// The true time of the last output.
     now: u64,
     /// The first breach of each rule.
-    breaches: BTreeMap<Rule, String>,
+    breaches: SortedMap<Rule, String>,
 }
 
 /// The records of one server.
@@ -153,7 +153,7 @@ impl Monitor {
                 .iter()
                 .any(|fault| matches!(fault.kind(), FaultKind::Copy | FaultKind::BitRot)),
             now: 0,
-            breaches: BTreeMap::new(),
+            breaches: SortedMap::new(),
         }))))
     }
 

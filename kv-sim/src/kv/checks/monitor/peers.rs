@@ -1,9 +1,9 @@
 //! What one node has learned about its peers, against which its decisions are judged.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use kv_core::id::NodeId;
+use kv_core::tables::SortedMap;
 use kv_core::time::Instant;
 use kv_core::wire::{PeerFrame, PeerMessage};
 
@@ -23,7 +23,7 @@ pub(super) struct Peer {
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Peers(BTreeMap<NodeId, Peer>);
+pub(super) struct Peers(SortedMap<NodeId, Peer>);
 
 impl Peers {
     pub(super) fn get(&self, node: NodeId) -> Peer {

@@ -11,6 +11,7 @@ use kv_core::id::{AppendId, NodeId, ShardId};
 use kv_core::node::{Arrival, Event, Input, Node, Output, ShardStatus, Status};
 use kv_core::raft::Role;
 use kv_core::storage::{StorageReply, StorageRequest};
+use kv_core::tables::SortedMap;
 use kv_core::time::Instant;
 use kv_core::wire::{AdminRequest, ClientRequest, LeadersMessage, PeerMessage};
 
@@ -30,7 +31,7 @@ pub(super) struct Placement {
     /// How long a leader stays after its election.
     pause: Duration,
     spreading: Spreading,
-    shards: BTreeMap<ShardId, Leadership>,
+    shards: SortedMap<ShardId, Leadership>,
     is_stopping: bool,
     appends: BTreeMap<AppendId, Instant>,
     /// The ends of the last two stalled writes, the later one first.

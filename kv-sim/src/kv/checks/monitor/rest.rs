@@ -3,12 +3,11 @@
 //! A question that is repeated for ever, or a sweep that always finds itself due, changes no answer. It only keeps
 //! processors, links and disks busy. So a run ends with a window in which no client works and the rest is counted.
 
-use std::collections::BTreeMap;
-
 use kv_core::eventual::Body;
 use kv_core::id::{NodeId, ShardId};
 use kv_core::node::Output;
 use kv_core::storage::StorageRequest;
+use kv_core::tables::SortedMap;
 use kv_core::wire::{KeyspaceMessage, PeerMessage};
 
 use crate::engine::{Check, ProcessId};
@@ -40,7 +39,7 @@ pub(super) struct Rest {
     /// The keyspaces in the last catalog that was told.
     keyspace_count: usize,
     /// The deeds in the open window, each with the most that it allows.
-    counts: BTreeMap<(usize, Deed), (u64, u64)>,
+    counts: SortedMap<(usize, Deed), (u64, u64)>,
     verdict: Option<Check>,
     /// The messages between servers in the safety phase, the end of that, and `run.messages_max`.
     message_count: u64,
@@ -57,7 +56,7 @@ impl Rest {
             began: None,
             opened: None,
             keyspace_count: 0,
-            counts: BTreeMap::new(),
+            counts: SortedMap::new(),
             verdict: None,
             message_count: 0,
             safety: scenario.safety,

@@ -1,9 +1,9 @@
 //! The decisions of a meta leader to spread the leaders, against the loads that it knows.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use kv_core::id::NodeId;
+use kv_core::tables::SortedMap;
 use kv_core::time::Instant;
 use kv_core::wire::{LeadersMessage, Load};
 
@@ -21,11 +21,11 @@ const ROUNDING: Duration = Duration::from_millis(1);
 #[derive(Debug, Default)]
 pub(super) struct Spreading {
     busy_count: u32,
-    reports: BTreeMap<NodeId, Load>,
+    reports: SortedMap<NodeId, Load>,
     /// The reports that the node has certainly taken. It ignores those of a member that it has just removed.
-    taken: BTreeMap<NodeId, Load>,
+    taken: SortedMap<NodeId, Load>,
     /// The time of the last own load, that load, and the reports that had been taken by then.
-    decision: (Instant, Load, BTreeMap<NodeId, Load>),
+    decision: (Instant, Load, SortedMap<NodeId, Load>),
     was_spread: bool,
     /// The node ignores some frames, so the monitor has two bounds for the end of the spreading.
     pub(super) may_until: Instant,
@@ -38,7 +38,7 @@ impl Spreading {
     pub(super) fn on_load(&mut self, now: Instant, own: Load, pause: Duration) {
         self.busy_count =
             if own.executor_percent >= BUSY_PERCENT { self.busy_count + 1 } else { 0 };
-        let reports: BTreeMap<NodeId, Load> = std::mem::take(&mut self.reports);
+        let reports: SortedMap<NodeId, Load> = std::mem::take(&mut self.reports);
         self.was_spread = now < self.must_until;
         self.decision = (now, own, std::mem::take(&mut self.taken));
         if self.has_reason(own, &reports, now < self.may_until) {
@@ -51,12 +51,16 @@ impl Spreading {
         // The node may have taken the report from an earlier frame. Each bound counts it the way that is least certain:
         // leaving it out would shrink the majority that needs a spare processor.
         for reports in [&mut self.taken, &mut self.decision.2] {
-            reports.entry(from).and_modify(|load| *load = Load::default());
+            if let Some(load) = reports.get_mut(&from) {
+                *load = Load::default();
+            }
         }
-        self.reports.entry(from).and_modify(|load| load.has_spare_processor = true);
+        if let Some(load) = self.reports.get_mut(&from) {
+            load.has_spare_processor = true;
+        }
     }
 
-    fn has_reason(&self, own: Load, reports: &BTreeMap<NodeId, Load>, is_spread: bool) -> bool {
+    fn has_reason(&self, own: Load, reports: &SortedMap<NodeId, Load>, is_spread: bool) -> bool {
         let total: u32 =
             reports.values().chain([&own]).map(|load| u32::from(load.executor_percent)).sum();
         let spare_count: usize = reports.values().filter(|load| load.has_spare_processor).count();

@@ -2,12 +2,13 @@
 //!
 //! An answer may wait for the disk, so its question is judged when it arrives.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use kv_core::id::{LogId, LogIndex, NodeId, ShardId, Term};
 use kv_core::machine::configuration_in;
 use kv_core::storage::{GroupWrite, StorageRequest};
+use kv_core::tables::SortedMap;
 use kv_core::time::Instant;
 use kv_core::wire::{Confirmation, Lead, PeerMessage, RaftMessage, VoteKind};
 
@@ -24,7 +25,7 @@ pub(super) struct Voter {
     /// Candidates that may get a vote, or with true a pre-vote.
     eligible: BTreeSet<(ShardId, Term, NodeId, bool)>,
     /// The last list of each peer's leaderships.
-    lists: BTreeMap<NodeId, List>,
+    lists: SortedMap<NodeId, List>,
     groups: ByShard<Group>,
 }
 

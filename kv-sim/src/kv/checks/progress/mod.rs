@@ -7,11 +7,12 @@
 mod bounds;
 mod demand;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use kv_core::id::{LogIndex, NodeId, ShardId, Term};
 use kv_core::node::{ShardStatus, Status};
 use kv_core::raft::Role;
+use kv_core::tables::SortedMap;
 
 use crate::engine::{Check, Fitness, Health, ProcessId, World};
 use crate::kv::checks::membership::replicas;
@@ -49,9 +50,9 @@ struct Wait {
 #[derive(Debug, Default)]
 pub(in crate::kv) struct Progress {
     full_disks: BTreeSet<ProcessId>,
-    waits: BTreeMap<ShardId, Wait>,
+    waits: SortedMap<ShardId, Wait>,
     /// For each leader, the counts at the last inspection, and for how long it has had requests and served none.
-    starved: BTreeMap<(ProcessId, ShardId, Service), (Counts, u64)>,
+    starved: SortedMap<(ProcessId, ShardId, Service), (Counts, u64)>,
     /// The longest wait of a group, and its limit; none if no group was ever judged.
     longest: Option<(u64, u64)>,
     stall: Option<String>,
@@ -75,9 +76,9 @@ impl Progress {
             self.waits.clear();
             return self.starved.clear();
         };
-        let groups: BTreeMap<ShardId, Vec<Member<'_>>> = self.groups(world, health);
-        let mut leaders: BTreeMap<ShardId, &Member<'_>> = BTreeMap::new();
-        let mut earlier: BTreeMap<ShardId, Wait> = std::mem::take(&mut self.waits);
+        let groups: SortedMap<ShardId, Vec<Member<'_>>> = self.groups(world, health);
+        let mut leaders: SortedMap<ShardId, &Member<'_>> = SortedMap::new();
+        let mut earlier: SortedMap<ShardId, Wait> = std::mem::take(&mut self.waits);
         for (&shard, members) in &groups {
             // Across a partial partition, one majority may follow a leader that another cannot reach.
             let Some(majority) =
@@ -108,8 +109,8 @@ impl Progress {
         &self,
         world: &'a World<'_, KvSystem>,
         health: &Health,
-    ) -> BTreeMap<ShardId, Vec<Member<'a>>> {
-        let mut groups: BTreeMap<ShardId, Vec<Member<'a>>> = BTreeMap::new();
+    ) -> SortedMap<ShardId, Vec<Member<'a>>> {
+        let mut groups: SortedMap<ShardId, Vec<Member<'a>>> = SortedMap::new();
         for (server, replica) in replicas(world) {
             let fitness: Fitness = health.of_server(server);
             let Status { node, shards, is_full, .. } = replica.node().status();
@@ -191,7 +192,7 @@ impl Progress {
     fn check_service(
         &mut self,
         (now, bounds): (u64, &Bounds),
-        leaders: &BTreeMap<ShardId, &Member<'_>>,
+        leaders: &SortedMap<ShardId, &Member<'_>>,
         health: &Health,
     ) {
         let earlier = std::mem::take(&mut self.starved);

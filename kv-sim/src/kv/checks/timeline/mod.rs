@@ -11,6 +11,7 @@ use kv_core::node::Event;
 use kv_core::op::Key;
 use kv_core::raft::Role;
 use kv_core::ring;
+use kv_core::tables::SortedMap;
 
 use crate::engine::{FaultEdge, FaultEvent, FaultKind, Measures, ProcessId};
 use crate::kv::checks::disturbances::Disturbances;
@@ -64,9 +65,9 @@ pub(crate) struct Timeline {
     /// Time in which a shard should take writes after the network is healed: two elections.
     pub(in crate::kv) settle: u64,
     /// Elections with their times, in order.
-    elections: BTreeMap<ShardId, Vec<(u64, ProcessId)>>,
+    elections: SortedMap<ShardId, Vec<(u64, ProcessId)>>,
     /// Times at which each shard acknowledged a write, in order.
-    writes: BTreeMap<ShardId, Vec<u64>>,
+    writes: SortedMap<ShardId, Vec<u64>>,
     /// Times of all acknowledgements, in order.
     acknowledged: Vec<u64>,
     episodes: Vec<Episode>,
@@ -88,8 +89,8 @@ impl Timeline {
             shard_count: scenario.cluster.shards,
             safety: scenario.safety,
             settle: 2 * scenario.cluster.election_max,
-            elections: BTreeMap::new(),
-            writes: BTreeMap::new(),
+            elections: SortedMap::new(),
+            writes: SortedMap::new(),
             acknowledged: Vec::new(),
             episodes: Vec::new(),
             disturbances: Disturbances::new(scenario.cluster.election_max),

@@ -16,6 +16,7 @@ use kv_core::cluster::Identity;
 use kv_core::id::{Address, NodeId, RequestHandle, ShardId};
 use kv_core::node::{Arrival, Event, Input as NodeInput, LinkState, Node, Output};
 use kv_core::storage::{StorageDamage, StorageReply};
+use kv_core::tables::SortedMap;
 use kv_core::time::Instant;
 use kv_core::wire::{self, ClientReply, Frame, Refusal, ReplyFrame};
 use kv_storage::Opened;
@@ -90,11 +91,11 @@ pub struct Replica {
     /// Frames of clients that stay in their sockets while the node pauses requests, with the times of their arrival.
     unread: Vec<(ProcessId, Frame, Instant)>,
     /// Addresses of nodes that the map does not have: removed ones must be told so.
-    heard: BTreeMap<NodeId, ProcessId>,
+    heard: SortedMap<NodeId, ProcessId>,
     /// Addresses of the nodes that form the cluster.
     peers: Vec<(NodeId, Address)>,
     /// The addresses that the node has told its driver since.
-    dialled: BTreeMap<NodeId, Address>,
+    dialled: SortedMap<NodeId, Address>,
     release: Release,
     releases: Releases,
     scratch: Vec<u8>,
@@ -153,8 +154,8 @@ impl Replica {
             false_hashes: BTreeSet::new(),
             release,
             releases,
-            heard: BTreeMap::new(),
-            dialled: BTreeMap::new(),
+            heard: SortedMap::new(),
+            dialled: SortedMap::new(),
             peers,
             node,
             log: LogWriter::new(opened.log, Arc::new(disk.clone()), RESERVE_BYTES),

@@ -12,6 +12,7 @@ use kv_core::eventual::{Action, Cell, Effect};
 use kv_core::id::{NodeId, Timestamp};
 use kv_core::node;
 use kv_core::op::Key;
+use kv_core::tables::SortedMap;
 use kv_core::values::{Op, Output, SetOp, StringOp};
 
 use super::{Ended, Event, Intent};
@@ -64,7 +65,7 @@ pub(super) struct Model {
     clients: BTreeMap<u64, (u64, Timestamp)>,
     keys: BTreeMap<Key, Vec<Record>>,
     /// For each founder that has lost its disk, a time after the last loss.
-    losses: BTreeMap<NodeId, u64>,
+    losses: SortedMap<NodeId, u64>,
     cells: Option<BTreeMap<Key, Cell>>,
     mistake: Option<String>,
     operations: Operations,

@@ -71,7 +71,8 @@ impl Filler<'_> {
         let version: u64 =
             self.client.change(KeyspaceChange::Create(self.name.clone(), Vec::new())).await?;
         self.id = self.client.view().await.catalog.named(&self.name)?.id;
-        self.client.tell(Fact::Changed { version, states: [(self.id, None)].into() });
+        self.client
+            .tell(Fact::Changed { version, states: [(self.id, None)].into_iter().collect() });
         self.limit().await?;
         while self.client.next_operation(1).await {
             match self.client.rng.below(100) {

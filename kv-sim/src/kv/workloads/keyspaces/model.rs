@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use kv_core::id::{KeyspaceId, Timestamp};
 use kv_core::op::{Found, Key};
+use kv_core::tables::SortedMap;
 use kv_core::values::{ErrorKind, Moment, Op, Output};
 
 use super::has_any;
@@ -41,7 +42,7 @@ pub(super) enum Fact {
     /// The keyspaces of an owner from a version of the catalog on; a dropped one has no settings.
     Changed {
         version: u64,
-        states: BTreeMap<KeyspaceId, Option<Settings>>,
+        states: SortedMap<KeyspaceId, Option<Settings>>,
     },
     /// The version that all shards follow.
     Followed(u64),
@@ -92,7 +93,7 @@ pub(super) struct Model {
     changing: BTreeMap<u64, u64>,
     /// The facts with the times of their calls, until the changes beside them have ended.
     waiting: VecDeque<(u64, u64, Fact)>,
-    eras: BTreeMap<KeyspaceId, Vec<Era>>,
+    eras: SortedMap<KeyspaceId, Vec<Era>>,
     /// The time at which each version was first known to be followed.
     followed: BTreeMap<u64, u64>,
     /// For each write the beginning of its call, and the values that it may have left.

@@ -1,6 +1,5 @@
 //! The transactions of one client, and their way to the leaders.
 
-use std::collections::BTreeMap;
 use std::ops::Range;
 use std::time::Duration;
 
@@ -9,6 +8,7 @@ use kv_core::id::{Epoch, KeyspaceId, RequestId, SessionId, ShardId, Timestamp};
 use kv_core::keyspace::KeyspaceChange;
 use kv_core::op::{Key, KeyRange, PageLimit, Value, WriteOp};
 use kv_core::ring;
+use kv_core::tables::SortedMap;
 use kv_core::time::Instant;
 use kv_core::txn::{Age, Grant, LockMode, Part, TxnId, TxnWrite};
 use kv_core::wire::{ClientReply, ClientRequest, TxnReply, TxnRequest};
@@ -32,7 +32,7 @@ pub(super) struct Party {
     pub(super) id: TxnId,
     pub(super) age: Age,
     /// The shards that it has asked, with their grants.
-    pub(super) grants: BTreeMap<ShardId, Option<Grant>>,
+    pub(super) grants: SortedMap<ShardId, Option<Grant>>,
     /// The step without an answer, and the number of its request.
     open: Option<(u64, ShardId, Option<TxnRequest>)>,
     pub(super) answer: Option<ClientReply>,
@@ -46,7 +46,7 @@ pub(super) struct Coordinator {
     /// The two shards of this round.
     pub(super) shards: [ShardId; 2],
     pub(super) parties: Vec<Party>,
-    leaders: BTreeMap<ShardId, ProcessId>,
+    leaders: SortedMap<ShardId, ProcessId>,
     session: SessionId,
     keyspace: KeyspaceId,
     /// The last number of a transaction or a request, and the one at the beginning of this round.
@@ -82,7 +82,7 @@ impl Coordinator {
         else {
             return Err(format!("a session is opened as {opened:?}"));
         };
-        let mut leaders: BTreeMap<ShardId, ProcessId> = BTreeMap::new();
+        let mut leaders: SortedMap<ShardId, ProcessId> = SortedMap::new();
         for shard in (1..=cluster.shards).map(ShardId) {
             for server in (0..cluster.nodes).map(ProcessId::Server) {
                 let read = ClientRequest::Read {
@@ -139,7 +139,7 @@ impl Coordinator {
         self.parties.push(Party {
             id,
             age,
-            grants: BTreeMap::new(),
+            grants: SortedMap::new(),
             open: None,
             answer: None,
             is_silent: false,

@@ -58,3 +58,43 @@ fn serial_map_keeps_keys_that_stay_long_or_are_many() {
     }
     assert!(map.len() > 1_024, "some keys share a slot");
 }
+
+#[test]
+fn sorted_map_behaves_like_a_b_tree() {
+    let mut map = SortedMap::new();
+    let mut model = BTreeMap::new();
+    for (shard, number) in changes() {
+        match number % 16 {
+            0..4 => assert_eq!(map.remove(&shard), model.remove(&shard)),
+            4..10 => assert_eq!(map.insert(shard, number), model.insert(shard, number)),
+            10..15 => {
+                *map.entry(shard).or_insert(7) ^= number;
+                *model.entry(shard).or_insert(7) ^= number;
+            }
+            _ => {
+                map.retain(|_, value| *value < number);
+                model.retain(|_, value| *value < number);
+            }
+        }
+        assert!(map.iter().eq(&model), "{map:?} is not {model:?}");
+        assert!(map.iter_mut().eq(&mut model));
+        assert!(map.keys().eq(model.keys()));
+        assert!(map.values().eq(model.values()));
+        assert_eq!(map.len(), model.len());
+        for id in IDS.map(ShardId) {
+            assert_eq!(map.get(&id), model.get(&id));
+            assert_eq!(map.get_mut(&id), model.get_mut(&id));
+            assert_eq!(map.contains_key(&id), model.contains_key(&id));
+        }
+    }
+}
+
+#[test]
+fn sorted_map_collects_the_last_value_of_each_key() {
+    for count in 0..40 {
+        let map: SortedMap<ShardId, u64> = changes().take(count).collect();
+        let model: BTreeMap<ShardId, u64> = changes().take(count).collect();
+        assert_eq!(alloc::format!("{map:?}"), alloc::format!("{model:?}"));
+        assert!(map.into_iter().eq(model));
+    }
+}

@@ -1,11 +1,12 @@
 //! A placement in the making: the voters of each shard, the load of each node, and the steps that
 //! the first placement and every later one use.
 
-use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 
 use super::walk::{self, Ring};
 use crate::id::{NodeId, ShardId};
+use crate::tables::SortedMap;
 
 /// The replicas of shards `1..=Q` on a set of nodes.
 ///
@@ -16,7 +17,7 @@ pub(super) struct Layout {
     /// Voters of shard `1 + i`, with those that it had before at the front.
     voters: Vec<Vec<NodeId>>,
     /// The number of replicas on each member.
-    load: BTreeMap<NodeId, usize>,
+    load: SortedMap<NodeId, usize>,
     /// The number of replicas of each shard: R, or all nodes if there are fewer.
     replica_count: usize,
 }
@@ -48,7 +49,7 @@ impl Layout {
     /// Each goes to the first node on the shard's walk that holds less than `wanted` says. If there
     /// is none, it goes to the first node below the bound, and else to the least loaded node, ties
     /// by node id.
-    pub(super) fn fill(&mut self, wanted: &BTreeMap<NodeId, usize>) {
+    pub(super) fn fill(&mut self, wanted: &SortedMap<NodeId, usize>) {
         for shard in self.shards() {
             while self.voters(shard).len() < self.replica_count {
                 let node = self.next_on_walk(shard, wanted);
@@ -57,7 +58,7 @@ impl Layout {
         }
     }
 
-    fn next_on_walk(&self, shard: ShardId, wanted: &BTreeMap<NodeId, usize>) -> NodeId {
+    fn next_on_walk(&self, shard: ShardId, wanted: &SortedMap<NodeId, usize>) -> NodeId {
         let bound = self.bound();
         let is_free = |node: &NodeId| !self.voters(shard).contains(node);
         let is_wanting =
@@ -74,7 +75,7 @@ impl Layout {
     ///
     /// No value in `wanted` may exceed the fair share, so a node that gives up a replica keeps at
     /// least its own fair share.
-    pub(super) fn pull(&mut self, wanted: &BTreeMap<NodeId, usize>) {
+    pub(super) fn pull(&mut self, wanted: &SortedMap<NodeId, usize>) {
         for (node, wanted) in wanted {
             if self.load[node] < *wanted {
                 let mut order = self.soonest_first(*node);
@@ -136,7 +137,7 @@ impl Layout {
     }
 
     /// The number of replicas on each member.
-    pub(super) fn load(&self) -> &BTreeMap<NodeId, usize> {
+    pub(super) fn load(&self) -> &SortedMap<NodeId, usize> {
         &self.load
     }
 

@@ -13,10 +13,11 @@
 //! transfer of leaderships. The result is only a preference: safety does not depend on the choice
 //! of a leader.
 
-use alloc::collections::{BTreeMap, VecDeque};
+use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 
 use crate::id::NodeId;
+use crate::tables::SortedMap;
 
 /// The voters of a group, and its leader.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -46,7 +47,7 @@ struct Spread<'a> {
     groups: &'a [Leadership],
     leaders: Vec<Option<NodeId>>,
     /// The number of groups that each voter leads.
-    load: BTreeMap<NodeId, usize>,
+    load: SortedMap<NodeId, usize>,
 }
 
 /// A possible handover of a leadership: `from` gives up the one of `group`.
@@ -60,7 +61,7 @@ impl<'a> Spread<'a> {
         let valid = |group: &Leadership| group.leader.filter(|node| group.voters.contains(node));
         let leaders: Vec<_> = groups.iter().map(valid).collect();
         let voters = groups.iter().flat_map(|group| &group.voters);
-        let mut load: BTreeMap<_, _> = voters.map(|voter| (*voter, 0)).collect();
+        let mut load: SortedMap<_, _> = voters.map(|voter| (*voter, 0)).collect();
         for leader in leaders.iter().flatten() {
             *load.entry(*leader).or_default() += 1;
         }
@@ -109,8 +110,8 @@ impl<'a> Spread<'a> {
 
     /// The nodes that a path of handovers from `node` can reach, the nearest first, and the last
     /// handover on the path to each.
-    fn reachable(&self, node: NodeId) -> (Vec<NodeId>, BTreeMap<NodeId, Handover>) {
-        let (mut order, mut from) = (Vec::new(), BTreeMap::new());
+    fn reachable(&self, node: NodeId) -> (Vec<NodeId>, SortedMap<NodeId, Handover>) {
+        let (mut order, mut from) = (Vec::new(), SortedMap::new());
         let mut queue = VecDeque::from([node]);
         while let Some(giver) = queue.pop_front() {
             for (group, _) in self.leaders.iter().enumerate().filter(|(_, l)| **l == Some(giver)) {

@@ -1,10 +1,11 @@
 //! The first placement, when no node holds any replica.
 
-use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 
 use super::layout::Layout;
 use crate::id::{NodeId, ShardId};
+use crate::tables::SortedMap;
 
 /// Replicas of the meta group and of shards `1..=shard_count` on `nodes`, in order of preference.
 ///
@@ -17,7 +18,7 @@ pub fn place(
 ) -> Vec<(ShardId, Vec<NodeId>)> {
     let nodes: BTreeSet<_> = nodes.iter().copied().collect();
     let mut layout = Layout::new(&nodes, shard_count, replica_count);
-    layout.fill(&BTreeMap::new());
+    layout.fill(&SortedMap::new());
     layout.shed();
     layout.into_placement(&[])
 }

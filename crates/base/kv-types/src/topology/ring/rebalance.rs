@@ -25,11 +25,12 @@
 //! actual places of the replicas. Otherwise a new node that had got only half of its share would
 //! keep no more than that.
 
-use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 
 use super::layout::Layout;
 use crate::id::{NodeId, ShardId};
+use crate::tables::SortedMap;
 
 /// The placement on `nodes` that moves little of `current`, which was on other nodes: a pure
 /// function, for which the order of neither nodes nor shards matters.
@@ -64,7 +65,7 @@ pub fn rebalance(
 }
 
 /// The least that each node shall hold, at most its fair share.
-fn wanted(layout: &Layout) -> BTreeMap<NodeId, usize> {
+fn wanted(layout: &Layout) -> SortedMap<NodeId, usize> {
     let share = layout.fair_share();
     let least = |load: usize| if load == 0 { share } else { share / 2 };
     layout.load().iter().map(|(node, load)| (*node, least(*load))).collect()
@@ -87,7 +88,7 @@ pub struct Move {
 /// group that is missing in one of the two has no voters there. The order of voters does not
 /// matter.
 pub fn moves(current: &[(ShardId, Vec<NodeId>)], target: &[(ShardId, Vec<NodeId>)]) -> Vec<Move> {
-    let voters_of = |placement: &[(ShardId, Vec<NodeId>)]| -> BTreeMap<_, _> {
+    let voters_of = |placement: &[(ShardId, Vec<NodeId>)]| -> SortedMap<_, _> {
         placement.iter().cloned().collect()
     };
     let (current, target) = (voters_of(current), voters_of(target));

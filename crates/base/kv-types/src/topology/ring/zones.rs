@@ -8,6 +8,7 @@ use core::cmp::Reverse;
 
 use super::walk::Ring;
 use crate::id::{NodeId, ShardId};
+use crate::tables::SortedMap;
 
 /// The placement on `nodes`, each with its zone, that moves little of `current`.
 ///
@@ -22,7 +23,7 @@ pub fn rebalance_zones(
 ) -> Vec<(ShardId, Vec<NodeId>)> {
     let mut layout = Layout {
         zones: nodes,
-        voters: BTreeMap::new(),
+        voters: SortedMap::new(),
         held: nodes.keys().map(|node| (*node, BTreeSet::new())).collect(),
     };
     for (shard, voters) in current {
@@ -42,9 +43,9 @@ pub fn rebalance_zones(
 
 struct Layout<'a> {
     zones: &'a BTreeMap<NodeId, &'a str>,
-    voters: BTreeMap<ShardId, Vec<NodeId>>,
+    voters: SortedMap<ShardId, Vec<NodeId>>,
     /// The user shards of each node. The meta group is too small to count as load.
-    held: BTreeMap<NodeId, BTreeSet<ShardId>>,
+    held: SortedMap<NodeId, BTreeSet<ShardId>>,
 }
 
 impl Layout<'_> {

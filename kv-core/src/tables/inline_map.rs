@@ -1,17 +1,17 @@
 //! Maps whose keys rarely change.
 
-use alloc::collections::BTreeMap;
-
 use smallvec::SmallVec;
+
+use super::SortedMap;
 
 /// A map in one array, which lies within its owner while it has at most two entries: the followers of a shard
 /// with three copies.
 ///
 /// - The keys grow along the array.
 #[derive(Debug)]
-pub(crate) struct SortedMap<K, V>(SmallVec<[(K, V); 2]>);
+pub(crate) struct InlineMap<K, V>(SmallVec<[(K, V); 2]>);
 
-impl<K: Ord, V> SortedMap<K, V> {
+impl<K: Ord, V> InlineMap<K, V> {
     fn position(&self, key: &K) -> Option<usize> {
         self.0.binary_search_by(|(it, _)| it.cmp(key)).ok()
     }
@@ -42,8 +42,8 @@ impl<K: Ord, V> SortedMap<K, V> {
 }
 
 /// Of entries with equal keys the last one stays.
-impl<K: Ord, V> FromIterator<(K, V)> for SortedMap<K, V> {
+impl<K: Ord, V> FromIterator<(K, V)> for InlineMap<K, V> {
     fn from_iter<I: IntoIterator<Item = (K, V)>>(entries: I) -> Self {
-        Self(BTreeMap::from_iter(entries).into_iter().collect())
+        Self(SortedMap::from_iter(entries).into_iter().collect())
     }
 }
