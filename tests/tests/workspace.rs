@@ -176,6 +176,24 @@ fn every_command_builds_the_same_variant_of_each_crate() {
     }
 }
 
+/// What would go wrong: the same. Cargo builds a crate that only macros and build scripts use with another profile.
+#[test]
+fn a_crate_that_macros_share_with_one_program_is_shared_with_all() {
+    let crates = |selection: &str, edges: &str| -> BTreeSet<String> {
+        let tree = variants(&[selection, "--edges", edges]);
+        tree.into_iter().map(|(_, used)| used).collect()
+    };
+    let linked_anywhere = crates("--workspace", "normal,no-proc-macro");
+    for program in ["kv-sim", "kv-node", "kv-cli", "kv-check"] {
+        let selection = format!("--package={program}");
+        let built = crates(&selection, "normal,build");
+        let linked = crates(&selection, "normal,no-proc-macro");
+        let missing: Vec<_> =
+            built.difference(&linked).filter(|name| linked_anywhere.contains(*name)).collect();
+        assert!(missing.is_empty(), "{program}: add these to kv-features: {missing:#?}");
+    }
+}
+
 /// What would go wrong: every edit of the node or of Raft builds these again.
 #[test]
 fn the_gate_and_the_store_are_built_without_the_node() {
