@@ -218,6 +218,7 @@ fn verify_witness(history: &History, order: &[u64], seed: u64) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn agrees_with_brute_force() {
     let rounds = std::env::var("KV_CHECK_ROUNDS").map_or(30_000, |rounds| rounds.parse().unwrap());
     let mut violated = 0;

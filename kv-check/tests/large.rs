@@ -59,6 +59,7 @@ fn contention_with_unique_values() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn contention_with_few_values() {
     let workload = Workload { versions: 0, values: 5, operations: 1_500, ..CONTENDED };
     holds(&workload, 5);

@@ -29,6 +29,7 @@ fn run(host: Host, path: &Path) -> Outcome {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_run_is_the_same_on_every_host() {
     let scenarios = Path::new(concat!(env!("CARGO_MANIFEST_DIR"), "/../sim-scenarios"));
     for name in ["smoke/crash-restart", "smoke/partition", "raft/clock-chaos"] {

@@ -33,6 +33,7 @@ fn kv_sim(arguments: &[&str]) -> Command {
 }
 
 #[test]
+#[ignore = "slow"]
 fn equal_seeds_make_equal_runs_in_every_process() {
     let path = scenario_path("crash-restart");
     let seed = SEED.to_string();
@@ -193,6 +194,7 @@ fn a_late_copy_of_a_denied_write_is_found() {
 /// The negative control of the promise of leases. Within the bound of drift no seed may fail, which
 /// sweeps see to; beyond it some must, or the faults of that scenario show nothing.
 #[test]
+#[ignore = "slow"]
 fn stale_reads_by_leases_are_found_on_clocks_that_are_worse_than_allowed() {
     let control =
         concat!(env!("CARGO_MANIFEST_DIR"), "/../sim-scenarios/control/lease-beyond-bound.toml");

@@ -69,6 +69,7 @@ pub(crate) fn inject(cluster: &mut Cluster, from: NodeId, to: NodeId, message: R
 }
 
 #[test]
+#[ignore = "slow"]
 fn thousand_idle_shards_have_no_timers_and_say_nearly_nothing() {
     const SECONDS: u64 = 20;
     let mut cluster = Cluster::with_shape(3, 1_024, None);

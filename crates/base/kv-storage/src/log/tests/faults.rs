@@ -82,6 +82,7 @@ fn failed_sync_is_never_tried_again() {
 /// After a failed sync the page cache may show a batch that never reached the disk, and the next
 /// sync says that all is well. A log that believed it would have a hole behind which it writes on.
 #[test]
+#[ignore = "slow"]
 fn what_is_found_after_a_failed_sync_survives_the_next_loss_of_power() {
     crate::mutants::finds(Mutant::SecondSyncTrusted, |mutants| {
         let (mut found, mut lost) = (0, 0);

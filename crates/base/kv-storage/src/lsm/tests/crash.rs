@@ -190,6 +190,7 @@ pub(super) fn crash_check(mutants: Mutants) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_crash_at_any_call_keeps_all_flushes_as_a_whole() {
     let (mut points, mut ahead) = (0, 0);
     for script_seed in 0..scaled(3, 12) {

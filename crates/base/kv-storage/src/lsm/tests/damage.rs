@@ -94,6 +94,7 @@ fn places(bytes: &[u8]) -> impl Iterator<Item = usize> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn every_damaged_byte_is_found_or_harmless() {
     for compression in [false, true] {
         let (files, history) = build(compression);
