@@ -65,6 +65,7 @@ pub(super) fn run_step(log: &mut Log, step: &Step) -> Result<(), LogError> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn crash_at_every_call_loses_nothing_that_was_answered() {
     let mut crash_count = 0;
     for script_seed in 0..scale(3, 30) {

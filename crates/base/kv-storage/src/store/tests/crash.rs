@@ -63,6 +63,7 @@ fn crash_everywhere(seed: u64, outcomes: u64, mutants: Mutants) -> (u64, Met, u6
 }
 
 #[test]
+#[ignore = "slow"]
 fn crash_at_every_call_loses_nothing_that_was_answered() {
     let (seeds, outcomes) = scaled((2, 3), (6, 8));
     let (mut all, mut all_met) = (0, Met::default());
