@@ -47,11 +47,12 @@ fn every_command_and_route_is_rate_limited() {
     let exempt: &str = manual.lines().find(|line| line.contains("are not counted")).unwrap();
     for command in commands {
         let is_exempt: bool = exempt.contains(&format!("`{}`", command[0].to_uppercase()));
-        assert_eq!(
-            words(&cluster.redis_as(&token).call(&command)) == ["LIMITED"],
-            !is_exempt,
-            "{command:?}"
-        );
+        let mut connection = cluster.redis_as(&token);
+        if command[0] == "watch" {
+            // The shards count requests too. Inside `MULTI`, `WATCH` passes the frontend's limit and reaches no shard.
+            assert_eq!(connection.say("MULTI"), "OK");
+        }
+        assert_eq!(words(&connection.call(&command)) == ["LIMITED"], !is_exempt, "{command:?}");
     }
     for [kind, port, request] in requests() {
         let port: u16 = match port {
