@@ -80,7 +80,7 @@ fn the_cache_keeps_builds_but_neither_results_nor_files_of_another_clone() {
     fs::write(first.join("source"), "new").unwrap();
     fs::write(second.join("source"), "old").unwrap();
     assert_eq!(completed(toy(&first, "").env("KV_CI_CACHE", &cache), 1), ["back", "last"]);
-    fs::write(cache.join("checkout/target/build"), "").unwrap();
+    fs::create_dir_all(cache.join("checkout/target/build")).unwrap();
     let unchanged = modified(".ci/toy").unwrap();
 
     let resumed = toy(&second, "--resume").env("KV_CI_CACHE", &cache);
