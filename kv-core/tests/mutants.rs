@@ -2,7 +2,7 @@
 
 use kv_types::planted;
 
-kv_types::mutants! {
+kv_types::declare_mutants! {
     /// A sum is one too high.
     SumTooHigh = "sum-too-high",
     /// A sum is always zero.

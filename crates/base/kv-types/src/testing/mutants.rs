@@ -8,7 +8,7 @@
 //! goes on a line of its own, never into an expression. Steps of more than one call are in the
 //! files named `planted.rs`.
 //!
-//! A layer declares its new mutants in its own crate with `mutants!`, so that adding one does not rebuild kv-types
+//! A layer declares new mutants in its own crate with `declare_mutants!`, so that adding one does not rebuild kv-types
 //! and everything above it. Its older mutants stay in [`Mutant`], whose variants are part of a released API.
 
 /// The place of a planted bug. Without the feature `mutants` nothing of it is compiled.
@@ -34,7 +34,7 @@ macro_rules! planted {
 /// Declares an enum `Mutant` with the id of each variant on the command line. The doc comment is also its summary.
 #[doc(hidden)]
 #[macro_export]
-macro_rules! mutants {
+macro_rules! declare_mutants {
     ($($(#[doc = $doc:literal])+ $variant:ident = $id:literal,)*) => {
         /// A planted bug.
         #[derive(Clone, Copy, Debug, PartialEq, Eq)]

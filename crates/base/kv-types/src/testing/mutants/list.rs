@@ -1,6 +1,6 @@
 //! All mutants of the protocol, the state machine and the layers above them.
 
-mutants! {
+declare_mutants! {
     // Elections, terms, votes.
     /// A vote is answered before it is durable: after a crash the voter may vote again in the same
     /// term (Raft paper, figure 2).
