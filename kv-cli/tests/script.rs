@@ -23,6 +23,7 @@ const LINES: [(&str, &str); 4] = [
 fn errors(args: &[&str]) -> String {
     let unasked = TcpListener::bind("127.0.0.1:0").unwrap();
     let mut command = Command::new(env!("CARGO_BIN_EXE_kv"));
+    command.env_clear();
     command.args(["--endpoints", &unasked.local_addr().unwrap().to_string()]).args(args);
     command.stdin(Stdio::piped()).stderr(Stdio::piped());
     let mut child = command.spawn().unwrap();

@@ -1,11 +1,24 @@
 //! Builds the programs under test, once per test process.
 
 use std::collections::BTreeMap;
+use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::sync::OnceLock;
 
 use crate::workspace_root;
+
+/// A command without the `KV_` variables of whoever runs the tests. They could point it at a real cluster, or make a
+/// test cluster write into real backups.
+pub fn isolated(program: impl AsRef<OsStr>) -> Command {
+    let mut command = Command::new(program);
+    for (name, _) in std::env::vars_os() {
+        if name.as_encoded_bytes().starts_with(b"KV_") {
+            command.env_remove(name);
+        }
+    }
+    command
+}
 
 /// The program `kv-node`.
 pub fn kv_node() -> Command {
@@ -18,14 +31,14 @@ pub fn kv_node() -> Command {
 /// The program `kv`, without endpoints or a profile from the environment of the test.
 pub fn kv() -> Command {
     let mut command = program("kv");
-    command.env_remove("KV_ENDPOINTS").env("XDG_CONFIG_HOME", "/nonexistent");
+    command.env("XDG_CONFIG_HOME", "/nonexistent");
     command
 }
 
 /// A Bash script that stops at its first error, with the programs under test on its `PATH`.
 pub fn shell(script: &str) -> Command {
     let path = format!("{}:{}", directory().display(), std::env::var("PATH").unwrap_or_default());
-    let mut command = Command::new("bash");
+    let mut command = isolated("bash");
     command.args(["-ec", script]).env("PATH", path);
     command
 }
@@ -66,11 +79,11 @@ pub fn directory() -> &'static Path {
 pub fn example(name: &str) -> Command {
     let mut command = cargo_build();
     command.args(["--example", name]);
-    Command::new(&executables(command)[name])
+    isolated(&executables(command)[name])
 }
 
 fn program(name: &str) -> Command {
-    Command::new(directory().join(name))
+    isolated(directory().join(name))
 }
 
 /// A build in the profile of the test itself, whose messages are JSON; the target directory is

@@ -28,7 +28,7 @@ impl Process {
         let file = File::options().create(true).append(true).open(log).expect("the log opens");
         match command.stderr(file).stdin(Stdio::null()).spawn() {
             Ok(child) => Self { child, log: log.to_owned() },
-            Err(error) => panic!("cannot start {:?}: {error}", command.get_program()),
+            Err(error) => cannot_start(&command, &error),
         }
     }
 
@@ -115,6 +115,14 @@ impl Process {
     pub fn log(&self) -> String {
         std::fs::read_to_string(&self.log).unwrap_or_default()
     }
+}
+
+#[track_caller]
+pub(crate) fn cannot_start(command: &Command, error: &std::io::Error) -> ! {
+    let program = command.get_program();
+    panic!(
+        "cannot start {program:?}: {error}; CONTRIBUTING.md says how to install the tools of the tests"
+    )
 }
 
 /// Makes `wrapper`, such as `strace`, run `command` with its arguments, environment and working directory.

@@ -156,7 +156,7 @@ impl Release {
 
     /// The release's `kv-node` with the arguments of `command`, except options of the test harness that it lacks.
     pub fn kv_node(&self, command: &Command) -> Command {
-        let mut old = Command::new(self.directory.join("kv-node"));
+        let mut old = build::isolated(self.directory.join("kv-node"));
         let mut args = command.get_args();
         while let Some(arg) = args.next() {
             let is_unknown = (arg == "--level" && self.pinned.level < THIRD.level)
@@ -175,15 +175,15 @@ impl Release {
 
     /// The release's `kv`, without endpoints or a profile from the environment of the test.
     pub fn kv(&self) -> Command {
-        let mut command = Command::new(self.directory.join("kv"));
-        command.env_remove("KV_ENDPOINTS").env("XDG_CONFIG_HOME", "/nonexistent");
+        let mut command = build::isolated(self.directory.join("kv"));
+        command.env("XDG_CONFIG_HOME", "/nonexistent");
         command
     }
 
     /// The application that was written against the release's client library, compiled with it. `main.rs` of the
     /// fixtures describes its arguments.
     pub fn program(&self) -> Command {
-        Command::new(self.directory.join(PROGRAM))
+        build::isolated(self.directory.join(PROGRAM))
     }
 }
 

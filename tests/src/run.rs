@@ -8,6 +8,8 @@ use std::thread;
 
 use serde_json::Value as Json;
 
+use crate::process::cannot_start;
+
 /// A command with its standard input.
 #[derive(Debug)]
 #[must_use = "the command has not run yet"]
@@ -77,7 +79,7 @@ impl Run {
         self.command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
         let mut child = match self.command.spawn() {
             Ok(child) => child,
-            Err(error) => panic!("cannot start {:?}: {error}", self.command.get_program()),
+            Err(error) => cannot_start(&self.command, &error),
         };
         let mut stdin = child.stdin.take().expect("it is piped");
         thread::scope(|scope| {

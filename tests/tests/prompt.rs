@@ -36,7 +36,7 @@ impl Terminal {
         let kv = build::kv();
         let program = kv.get_program().to_str().unwrap();
         let command = format!("exec {program} {words} --endpoints {}", cluster.endpoints());
-        let mut script = Command::new("script");
+        let mut script = build::isolated("script");
         script.args(["--quiet", "--return", "--command", &command, "/dev/null"]);
         script
             .env("HOME", home)

@@ -5,7 +5,6 @@
 //! wrote steers the terminal of who reads it.
 
 use std::fs;
-use std::process::Command;
 
 use kv_tests::build;
 use kv_tests::cluster::Cluster;
@@ -23,7 +22,7 @@ fn done(cluster: &Cluster, line: &str, input: &[u8]) -> Vec<u8> {
 /// What a terminal gets.
 fn shown(cluster: &Cluster, line: &str) -> String {
     let line = format!("{} {line}", build::kv().get_program().display());
-    let script = Run::new(Command::new("script")).line("--quiet --return --command");
+    let script = Run::new(build::isolated("script")).line("--quiet --return --command");
     script.args([&line, "/dev/null"]).env("KV_ENDPOINTS", cluster.endpoints()).succeeds().stdout
 }
 

@@ -387,6 +387,14 @@ mod tests {
         assert_eq!(keys.len(), ALL.len());
     }
 
+    /// CI checks only the mutants of the table.
+    #[test]
+    fn every_mutant_of_the_core_is_in_the_table() {
+        for declared in super::Core::ALL {
+            assert!(ALL.iter().any(|mutant| mutant.id == declared.id()), "{}", declared.id());
+        }
+    }
+
     #[test]
     fn the_zoo_can_rewrite_the_seed_of_every_entry() {
         let table: &str = include_str!("mutants.rs");

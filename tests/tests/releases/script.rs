@@ -2,8 +2,6 @@
 //!
 //! What would go wrong: somebody's script fails after an upgrade, or a backup cannot be restored.
 
-use std::process::Command;
-
 use kv_tests::cluster::Cluster;
 use kv_tests::release::{FIRST, FOURTH, Pinned, SECOND, THIRD};
 use kv_tests::{build, ports};
@@ -139,7 +137,7 @@ fn check_options(release: Pinned, commands_min: usize) {
             line.split(' ').partition(|word| word.starts_with('-'));
         for option in options.into_iter().chain(["--help"]) {
             // `--help` ends the program before it does anything.
-            let mut command = Command::new(build::directory().join(words[0]));
+            let mut command = build::isolated(build::directory().join(words[0]));
             command.env("KV_ENDPOINTS", &nobody).args(&words[1..]).args([option, "--help"]);
             let output = command.output().unwrap();
             let said = String::from_utf8_lossy(&output.stderr);

@@ -4,7 +4,6 @@
 use std::fs;
 use std::io::{BufRead as _, BufReader};
 use std::path::Path;
-use std::process::Command;
 
 use kv_tests::cluster::{Cluster, Ports};
 use kv_tests::redis::Connection;
@@ -105,11 +104,11 @@ impl Session<'_> {
     fn shell(&self, script: &str) -> Run {
         let search_path =
             format!("{}:{}", build::directory().display(), std::env::var("PATH").unwrap());
-        let mut command = Command::new("sh");
+        let mut command = build::isolated("sh");
         command.arg("-c").arg(format!("{FUNCTIONS}{script}")).current_dir(self.directory);
         command.env("PATH", search_path).env("KV_ENDPOINTS", self.cluster.endpoints());
         command.env("XDG_CONFIG_HOME", self.directory).envs(&self.cluster.kv_env);
-        command.env_remove("KV_KEYSPACE").envs(self.variables.iter().cloned());
+        command.envs(self.variables.iter().cloned());
         Run::new(command)
     }
 

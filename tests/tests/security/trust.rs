@@ -80,6 +80,7 @@ fn a_wildcard_is_no_node_unless_the_nodes_use_one() {
 #[test]
 #[ignore = "needs faketime and openssl"]
 fn open_connections_end_when_their_certificate_expires_or_its_ca_is_removed() {
+    kv_tests::require("openssl");
     let mut cluster = secured(1, &[]);
     cluster
         .script(
