@@ -4,7 +4,7 @@
 # Debian packages and servers that the ignored tests and the client suites need.
 install_tools() {
     local as_root=() npm=()
-    [[ $EUID == 0 ]] || as_root=(sudo)
+    [[ $EUID == 0 ]] || as_root=(sudo --non-interactive)
     type -P npm >/dev/null || npm=(npm) # Debian's conflicts with a Node.js from elsewhere, which brings its own.
     if ! type -P chromium curl faketime ip make nft npm openssl prometheus promtool ps redis-server rsync sqlite3 \
         strace valgrind >/dev/null || ! python3 -c 'import ensurepip'; then
@@ -16,14 +16,22 @@ install_tools() {
     .ci/servers
 }
 
-build_programs() { cargo build --locked --workspace --bins; }
+# producing FILE COMMAND...: the steps use fixed paths, so a build that goes elsewhere must not leave an old binary there.
+producing() {
+    rm -f "$1"
+    "${@:2}"
+    [[ -e $1 ]] || { echo "Cargo did not write $1; remove build.target from your Cargo configuration" && return 1; }
+}
+
+build_programs() { producing target/debug/kv cargo build --locked --workspace --bins; }
 
 # The optimized simulator with mutants.
-build_simulator() { .ci/costs --build; }
+build_simulator() { producing target/release/kv-sim .ci/costs --build; }
 
 # Builds the binaries of these releases from the Git history, unless the cache has them.
 build_releases() {
-    [[ $(git rev-parse --is-shallow-repository) == false ]] || git fetch --quiet --unshallow
+    [[ $(git rev-parse --is-shallow-repository) == false ]] || git fetch --quiet --unshallow ||
+        echo "cannot fetch the history; only releases that are already built can be tested"
     cargo run --locked -p kv-tests --example build-release -- "$@"
 }
 
@@ -47,11 +55,13 @@ timed_tests() {
 # A seed must give the same run in the dev build, which uses madsim, and in the optimized build, which does not, like
 # one from `cargo install`. Only the latter contains the mutants, which must change nothing while none is enabled.
 compare_hashes() {
-    local build hashes=()
+    local build reports hashes=()
     build_programs
     build_simulator
     for build in debug release; do
-        hashes+=("$("target/$build/kv-sim" sweep --seeds "0..$#" "$@" --json | grep -o '"trace_hash":"[0-9a-f]*"')")
+        reports=$("target/$build/kv-sim" sweep --seeds "0..$#" "$@" --json) ||
+            { printf 'a scenario does not pass in the %s build:\n%s\n' "$build" "$reports" && return 1; }
+        hashes+=("$(grep -o '"trace_hash":"[0-9a-f]*"' <<<"$reports")")
     done
     [[ -n ${hashes[0]} && ${hashes[0]} == "${hashes[1]}" ]] || {
         printf 'debug:\n%s\nrelease:\n%s\n' "${hashes[@]}"

@@ -21,25 +21,42 @@ usage: .ci/$script [--resume] [STEP...]
        .ci/$script --list
 
 Runs the named steps, or all of them. A failed step does not stop the others.
---resume leaves out the steps that passed in this clone's last run, even if the code has changed since.
+--resume leaves out the steps whose last run in this clone passed, and warns if the code has changed since.
 Logs and times are in target/ci/$script. See CONTRIBUTING.md.
 END
 }
 
 has_passed() { [[ $(cut -f1 "$results/$1.result" 2>/dev/null) == passed ]]; }
 
-# Each step is a process of its own, because Bash ignores `set -e` in a function whose status is tested.
+stop_group() { kill -- "-$1" 2>/dev/null || true; }
+
+# Each step is a process of its own, because Bash ignores `set -e` in a function whose status is tested. It also gets a
+# process group, so that whatever it started ends with it or with the run, and it writes to a file rather than a pipe,
+# which a leaked server would keep open.
 run_step() {
-    local name=$1 verdict=passed times TIMEFORMAT='%0R %0U %0S' wall user system
+    local name=$1 log=$results/$1.log verdict=passed TIMEFORMAT='%0R %0U %0S' follower wall user system
     echo "=== $name: ${descriptions[$name]}"
-    # Descriptor 9 is the cache's lock, which a leaked server must not keep.
-    { time ".ci/$script" --step "$name" </dev/null 2>&1 9>&- | tee "$results/$name.log"; } 2>"$results/$name.time" ||
-        verdict=FAILED
-    times=$(tail -n 1 "$results/$name.time")
+    : >"$log"
+    set -m
+    { time ".ci/$script" --step "$name" </dev/null >>"$log" 2>&1; } 2>"$results/$name.time" &
+    running=$!
+    set +m
+    tail --lines=+1 --follow --sleep-interval=0.1 --pid="$running" "$log" &
+    follower=$!
+    wait "$running" || verdict=FAILED
+    stop_group "$running"
+    running=
+    wait "$follower"
+    read -r wall user system < <(tail -n 1 "$results/$name.time") || true
     rm "$results/$name.time"
-    read -r wall user system <<<"$times"
-    printf '%s\t%s\t%s\t%s\n' "$verdict" "$wall" $((user + system)) "$commit" >"$results/$name.result"
+    printf '%s\t%s\t%s\t%s\n' "$verdict" "${wall:-0}" $((user + system)) "$commit" >"$results/$name.result"
     echo "=== $name $verdict after $wall s"
+}
+
+# Runs when a lane exits, also on a signal.
+stop_running() {
+    [[ -z ${running-} ]] || stop_group "$running"
+    [[ -z ${back-} ]] || stop_group "$back"
 }
 
 run_lane() {
@@ -51,43 +68,56 @@ run_lane() {
 
 # The back lane has a low priority: it gets the CPU time that the front lane leaves while its tests wait.
 run_lanes() {
-    local log=$results/back-lane.log back
+    local log=$results/back-lane.log
     : >"$log"
-    set -m # For a process group that can be killed as a whole.
-    { renice --priority 19 --pid "$BASHPID" >/dev/null && run_lane back; } >"$log" 2>&1 &
+    trap stop_running EXIT
+    set -m
+    {
+        trap stop_running EXIT
+        renice --priority 19 --pid "$BASHPID" >/dev/null
+        run_lane back
+    } >>"$log" 2>&1 &
     back=$!
     set +m
-    # shellcheck disable=SC2064 # The variable is local.
-    trap "kill -- -$back 2>/dev/null || true" EXIT
     run_lane extra
     run_lane front
-    tail --lines=+1 --follow --pid="$back" "$log"
+    tail --lines=+1 --follow --sleep-interval=0.1 --pid="$back" "$log" &
+    wait "$!"
     wait "$back"
-    trap - EXIT
+    back=
     rm "$log"
     run_lane last
 }
 
 summarize() {
-    local name verdict wall cpu at failed=()
+    local name verdict wall cpu at failed=() outdated=()
     printf '\n%-22s %7s %7s  %s\n' step 'wall s' 'CPU s' result
     for name in "${selected[@]}"; do
         IFS=$'\t' read -r verdict wall cpu at <"$results/$name.result"
         [[ $verdict == passed ]] || failed+=("$name")
-        [[ " ${pending[*]} " == *" $name "* ]] || verdict="not run: passed earlier, at $at"
+        if [[ " ${pending[*]} " != *" $name "* ]]; then
+            verdict="not run: passed earlier, at $at"
+            [[ $at == "$commit" && $at != *-dirty ]] || outdated+=("$name")
+        fi
         printf '%-22s %7s %7s  %s\n' "$name" "$wall" "$cpu" "$verdict"
     done
     printf '%-22s %7s\n' total "$SECONDS"
+    ((${#outdated[@]} == 0)) || echo "WARNING: these steps passed on other code, and have not run on this: ${outdated[*]}"
     ((${#failed[@]} == 0)) || {
-        echo "The logs are in $results. To run the failed steps again: .ci/$script ${failed[*]}"
+        echo "The logs are in $results, and the paths in them are relative to $PWD."
+        echo "To run the failed steps again: .ci/$script ${failed[*]}"
         return 1
     }
 }
 
 # Settings of the caller that would change what is built or checked.
 reset_environment() {
-    unset RUSTFLAGS CARGO_ENCODED_RUSTFLAGS CARGO_TARGET_DIR KV_SIM KV_TEST_PROGRAMS KV_TEST_SCALE KV_UPDATE_DOCS
-    export INSTA_UPDATE=no CARGO_TERM_COLOR=never
+    local name
+    for name in "${!KV_@}"; do
+        [[ $name == KV_CI_* || $name == KV_TOOLS ]] || unset "$name"
+    done
+    unset RUSTFLAGS CARGO_ENCODED_RUSTFLAGS CARGO_TARGET_DIR CARGO_BUILD_TARGET
+    export CARGO_BUILD_TARGET_DIR=target INSTA_UPDATE=no CARGO_TERM_COLOR=never
 }
 
 main() {
@@ -121,10 +151,12 @@ main() {
 
     # Results belong to the clone, and never to the cache.
     [[ -n ${KV_CI_CLONE-} ]] || KV_CI_CLONE=$PWD exec .ci/cached ".ci/$script" "$@"
-    local results=$KV_CI_CLONE/target/ci/$script commit
+    local clone=$KV_CI_CLONE results=$KV_CI_CLONE/target/ci/$script commit
     unset KV_CI_CLONE
     commit=$(git describe --always --dirty 2>/dev/null || echo unknown)
-    mkdir -p "$results"
+    mkdir -p "$results" "$clone/target/deploy"
+    # After a run as root, the owner must still be able to build and to run steps.
+    [[ $EUID != 0 ]] || chown --reference="$clone" "$clone"/target{,/ci,/deploy} "$results"
     for name in "${selected[@]}"; do
         $is_resumed && has_passed "$name" && continue
         pending+=("$name")

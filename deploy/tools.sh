@@ -25,7 +25,7 @@ require_debian_12() {
 from_apt() {
     type -P "$1" >/dev/null && return
     local as_root=()
-    [[ $EUID == 0 ]] || as_root=(sudo)
+    [[ $EUID == 0 ]] || as_root=(sudo ${KV_CI_RESULTS:+--non-interactive}) # A step of CI cannot ask for a password.
     (($# == 1)) || shift
     "${as_root[@]}" apt-get -qq update
     "${as_root[@]}" env DEBIAN_FRONTEND=noninteractive apt-get -qq install --no-install-recommends "$@" >/dev/null

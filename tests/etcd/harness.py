@@ -20,7 +20,7 @@ from wire import PATIENCE, Grpc
 
 T = TypeVar("T")
 HERE = Path(__file__).resolve().parent
-SERVERS = HERE.parents[1] / "target/servers"
+SERVERS = (HERE.parents[1] / "target/servers").resolve()
 PASSWORD = "a:long-password"
 cleanup = ExitStack()
 

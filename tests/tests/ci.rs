@@ -7,8 +7,9 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use kv_tests::process::Process;
 use kv_tests::run::Run;
-use kv_tests::workspace_root;
+use kv_tests::{build, wait, workspace_root};
 use tempfile::TempDir;
 
 /// Each step fails halfway if the checkout has a file of its name.
@@ -20,7 +21,18 @@ check() {
     test ! -e "$1"
     echo "ran $1"
 }
-for lane in front back last extra; do step $lane $lane 'A toy step' check $lane; done
+start_server() {
+    sleep 600 &
+    echo $! >"$1.pid"
+    test ! -e hang || wait
+}
+show_settings() { echo "ran ${KV_BUILT-}:${CARGO_BUILD_TARGET-}:$CARGO_BUILD_TARGET_DIR"; }
+if [[ -e servers ]]; then
+    for lane in front back; do step $lane $lane 'Leaks a process' start_server $lane; done
+else
+    for lane in front back last extra; do step $lane $lane 'A toy step' check $lane; done
+    step extra settings 'Prints its environment' show_settings
+fi
 main "$@"
 "#;
 
@@ -69,6 +81,53 @@ fn a_failed_step_fails_the_run_and_is_the_only_one_resumed() {
 }
 
 #[test]
+fn the_settings_of_the_caller_reach_no_step() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut run = toy(&checkout(&dir, "clone"), "settings");
+    for name in ["KV_BUILT", "CARGO_BUILD_TARGET", "CARGO_BUILD_TARGET_DIR"] {
+        run = run.env(name, "elsewhere");
+    }
+    assert_eq!(completed(run, 0), ["::target"]);
+}
+
+#[test]
+fn what_a_step_starts_ends_with_the_step_or_with_the_run() {
+    for is_interrupted in [false, true] {
+        let dir = tempfile::tempdir().unwrap();
+        let root = checkout(&dir, "clone");
+        fs::write(root.join("servers"), "").unwrap();
+        if is_interrupted {
+            fs::write(root.join("hang"), "").unwrap();
+        }
+        let mut run = Process::start_with_output(toy(&root, "").into_command(), &root.join("log"));
+        let servers: [u32; 2] = ["front.pid", "back.pid"].map(|file| {
+            wait::until(file, || fs::read_to_string(root.join(file)).ok()?.trim().parse().ok())
+        });
+        let status = if is_interrupted { run.signal("TERM") } else { run.wait() };
+        assert_eq!(status.success(), !is_interrupted);
+        for server in servers {
+            // A zombie has no working directory either.
+            let cwd = format!("/proc/{server}/cwd");
+            wait::until("the server to end", || fs::read_link(&cwd).err());
+        }
+    }
+}
+
+/// Runs itself in a second process, which has the environment of a careless caller.
+#[test]
+fn programs_under_test_inherit_no_settings() {
+    const SETTING: &str = "KV_NODE_BACKUP_TO";
+    if std::env::var_os(SETTING).is_some() {
+        let printed = Run::new(build::isolated("env")).succeeds().stdout;
+        assert!(!printed.lines().any(|line| line.starts_with("KV_")), "a setting is inherited");
+    } else {
+        let again =
+            Run::new(Command::new(std::env::current_exe().unwrap())).env(SETTING, "backups");
+        again.arg("programs_under_test_inherit_no_settings").succeeds().says("1 passed");
+    }
+}
+
+#[test]
 #[ignore = "needs rsync"]
 fn the_cache_keeps_builds_but_neither_results_nor_files_of_another_clone() {
     kv_tests::require("rsync");
@@ -87,6 +146,9 @@ fn the_cache_keeps_builds_but_neither_results_nor_files_of_another_clone() {
     assert_eq!(completed(resumed, 0), ["front", "back", "last"]);
     assert_eq!(modified(".ci/toy").unwrap(), unchanged);
     assert!(modified("source").unwrap() > modified("target/build").unwrap());
+
+    let mode = cache.join("checkout").metadata().unwrap().permissions().mode();
+    assert_eq!(mode & 0o077, 0, "other users cannot read the copy");
 
     // A directory with other content is never taken over.
     assert!(completed(toy(&first, "").env("KV_CI_CACHE", &second), 1).is_empty());
