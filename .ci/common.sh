@@ -30,7 +30,8 @@ build_simulator() { producing target/release/kv-sim .ci/costs --build; }
 
 # Builds the binaries of these releases from the Git history, unless the cache has them.
 build_releases() {
-    [[ $(git rev-parse --is-shallow-repository) == false ]] || git fetch --quiet --unshallow ||
+    # Without a terminal, a password prompt fails. A step in the background would be stopped by it.
+    [[ $(git rev-parse --is-shallow-repository) == false ]] || setsid --wait git fetch --quiet --unshallow ||
         echo "cannot fetch the history; only releases that are already built can be tested"
     cargo run --locked -p kv-tests --example build-release -- "$@"
 }

@@ -38,7 +38,11 @@ run_step() {
     echo "=== $name: ${descriptions[$name]}"
     : >"$log"
     set -m
-    { time ".ci/$script" --step "$name" </dev/null >>"$log" 2>&1; } 2>"$results/$name.time" &
+    {
+        # No trap runs after SIGKILL, and the next run may then replace the files of the cache.
+        { tail --follow --sleep-interval=0.1 --pid=$$ /dev/null && kill 0; } >/dev/null 2>&1 &
+        time ".ci/$script" --step "$name" </dev/null >>"$log" 2>&1
+    } 2>"$results/$name.time" &
     running=$!
     set +m
     tail --lines=+1 --follow --sleep-interval=0.1 --pid="$running" "$log" &
@@ -47,6 +51,7 @@ run_step() {
     stop_group "$running"
     running=
     wait "$follower"
+    kill -0 $$ 2>/dev/null || exit 1 # The run was killed, so this lane records nothing more.
     read -r wall user system < <(tail -n 1 "$results/$name.time") || true
     rm "$results/$name.time"
     printf '%s\t%s\t%s\t%s\n' "$verdict" "${wall:-0}" $((user + system)) "$commit" >"$results/$name.result"
@@ -69,6 +74,7 @@ run_lane() {
 # The back lane has a low priority: it gets the CPU time that the front lane leaves while its tests wait.
 run_lanes() {
     local log=$results/back-lane.log
+    rm -f "$log" # It may belong to root.
     : >"$log"
     trap stop_running EXIT
     set -m
@@ -97,12 +103,12 @@ summarize() {
         [[ $verdict == passed ]] || failed+=("$name")
         if [[ " ${pending[*]} " != *" $name "* ]]; then
             verdict="not run: passed earlier, at $at"
-            [[ $at == "$commit" && $at != *-dirty ]] || outdated+=("$name")
+            [[ $at == "$commit" && $at != *-dirty && $at != unknown ]] || outdated+=("$name")
         fi
         printf '%-22s %7s %7s  %s\n' "$name" "$wall" "$cpu" "$verdict"
     done
     printf '%-22s %7s\n' total "$SECONDS"
-    ((${#outdated[@]} == 0)) || echo "WARNING: these steps passed on other code, and have not run on this: ${outdated[*]}"
+    ((${#outdated[@]} == 0)) || echo "WARNING: the code may have changed since these steps passed: ${outdated[*]}"
     ((${#failed[@]} == 0)) || {
         echo "The logs are in $results, and the paths in them are relative to $PWD."
         echo "To run the failed steps again: .ci/$script ${failed[*]}"
@@ -116,7 +122,10 @@ reset_environment() {
     for name in "${!KV_@}"; do
         [[ $name == KV_CI_* || $name == KV_TOOLS ]] || unset "$name"
     done
-    unset RUSTFLAGS CARGO_ENCODED_RUSTFLAGS CARGO_TARGET_DIR CARGO_BUILD_TARGET
+    for name in "${!CARGO_TARGET_@}"; do
+        [[ $name != *_RUNNER ]] || unset "$name"
+    done
+    unset "${!INSTA_@}" RUSTFLAGS CARGO_ENCODED_RUSTFLAGS CARGO_TARGET_DIR CARGO_BUILD_TARGET
     export CARGO_BUILD_TARGET_DIR=target INSTA_UPDATE=no CARGO_TERM_COLOR=never
 }
 
@@ -153,10 +162,11 @@ main() {
     [[ -n ${KV_CI_CLONE-} ]] || KV_CI_CLONE=$PWD exec .ci/cached ".ci/$script" "$@"
     local clone=$KV_CI_CLONE results=$KV_CI_CLONE/target/ci/$script commit
     unset KV_CI_CLONE
-    commit=$(git describe --always --dirty 2>/dev/null || echo unknown)
-    mkdir -p "$results" "$clone/target/deploy"
+    commit=$(git rev-parse --short HEAD 2>/dev/null || echo unknown)
+    [[ -z $(git status --porcelain 2>/dev/null) ]] || commit+=-dirty
+    mkdir -p "$results"
     # After a run as root, the owner must still be able to build and to run steps.
-    [[ $EUID != 0 ]] || chown --reference="$clone" "$clone"/target{,/ci,/deploy} "$results"
+    [[ $EUID != 0 ]] || chown --no-dereference --reference="$clone" "$clone"/target{,/ci} "$results"
     for name in "${selected[@]}"; do
         $is_resumed && has_passed "$name" && continue
         pending+=("$name")

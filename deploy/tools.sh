@@ -4,7 +4,8 @@
 work=$PWD/target/deploy
 export ONE_NODE_TOOLS=${KV_TOOLS:-$work/tools}
 PATH=$PATH:$ONE_NODE_TOOLS/bin:$ONE_NODE_TOOLS-python/bin
-mkdir -p "$work"
+# These would configure the nodes of a test, and could make them write into real backups.
+unset "${!KV_NODE_@}"
 
 fail() {
     echo "$0: $*" >&2

@@ -2,6 +2,7 @@
 # shellcheck shell=bash disable=SC2034
 set -euo pipefail
 source deploy/tools.sh
+mkdir -p "$work"
 k=$PWD/deploy/one-node-kubernetes
 
 # Repeats a command until it succeeds, for at most three minutes.

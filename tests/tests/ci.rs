@@ -26,7 +26,7 @@ start_server() {
     echo $! >"$1.pid"
     test ! -e hang || wait
 }
-show_settings() { echo "ran ${KV_BUILT-}:${CARGO_BUILD_TARGET-}:$CARGO_BUILD_TARGET_DIR"; }
+show_settings() { echo "ran ${KV_BUILT-}${INSTA_FORCE_PASS-}:${CARGO_BUILD_TARGET-}:$CARGO_BUILD_TARGET_DIR"; }
 if [[ -e servers ]]; then
     for lane in front back; do step $lane $lane 'Leaks a process' start_server $lane; done
 else
@@ -84,7 +84,7 @@ fn a_failed_step_fails_the_run_and_is_the_only_one_resumed() {
 fn the_settings_of_the_caller_reach_no_step() {
     let dir = tempfile::tempdir().unwrap();
     let mut run = toy(&checkout(&dir, "clone"), "settings");
-    for name in ["KV_BUILT", "CARGO_BUILD_TARGET", "CARGO_BUILD_TARGET_DIR"] {
+    for name in ["KV_BUILT", "INSTA_FORCE_PASS", "CARGO_BUILD_TARGET", "CARGO_BUILD_TARGET_DIR"] {
         run = run.env(name, "elsewhere");
     }
     assert_eq!(completed(run, 0), ["::target"]);
@@ -92,19 +92,22 @@ fn the_settings_of_the_caller_reach_no_step() {
 
 #[test]
 fn what_a_step_starts_ends_with_the_step_or_with_the_run() {
-    for is_interrupted in [false, true] {
+    for signal in [None, Some("TERM"), Some("KILL")] {
         let dir = tempfile::tempdir().unwrap();
         let root = checkout(&dir, "clone");
         fs::write(root.join("servers"), "").unwrap();
-        if is_interrupted {
+        if signal.is_some() {
             fs::write(root.join("hang"), "").unwrap();
         }
         let mut run = Process::start_with_output(toy(&root, "").into_command(), &root.join("log"));
         let servers: [u32; 2] = ["front.pid", "back.pid"].map(|file| {
             wait::until(file, || fs::read_to_string(root.join(file)).ok()?.trim().parse().ok())
         });
-        let status = if is_interrupted { run.signal("TERM") } else { run.wait() };
-        assert_eq!(status.success(), !is_interrupted);
+        let status = match signal {
+            Some(signal) => run.signal(signal),
+            None => run.wait(),
+        };
+        assert_eq!(status.success(), signal.is_none());
         for server in servers {
             // A zombie has no working directory either.
             let cwd = format!("/proc/{server}/cwd");
