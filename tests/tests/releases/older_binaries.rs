@@ -141,8 +141,8 @@ fn commands_of_the_first_two_releases_keep_indexes_right() {
                 .exits(code)
                 .says(said);
         }
-        let found = cluster.kv("").input("index find plain\nindex find unique\n").succeeds();
-        assert_eq!(found.stdout, "p/1\n");
+        assert_eq!(cluster.kv("index find plain").succeeds().stdout, "p/1\n");
+        assert_eq!(cluster.kv("index find unique").exits(1).stdout, "");
     }
 }
 
