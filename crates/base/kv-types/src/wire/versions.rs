@@ -38,8 +38,10 @@ pub const VERSION_ACCESS_EXTRAS: u8 = 11;
 pub const VERSION_PROBES: u8 = 11;
 /// The version that adds batched reads and inspections.
 pub(super) const VERSION_BATCHES: u8 = 11;
+/// The version that adds the requests that save round trips in transactions and index lookups.
+pub(super) const VERSION_FEWER_ROUNDS: u8 = 12;
 /// The newest version that this program speaks.
-pub const VERSION_NEWEST: u8 = 11;
+pub const VERSION_NEWEST: u8 = 12;
 
 /// The first version that can carry the forms of a level. Below it there is no use for them.
 fn version_of(level: FormatLevel) -> u8 {
