@@ -6,6 +6,7 @@
 mod admin;
 mod bad_day;
 mod batches;
+mod bench;
 mod beside_redis;
 mod cli;
 mod cluster;

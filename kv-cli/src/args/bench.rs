@@ -40,6 +40,11 @@ pub(crate) struct BenchArgs {
     /// equally likely.
     #[arg(long, value_name = "WORKLOAD", ignore_case = true, conflicts_with = "reads")]
     pub(crate) ycsb: Option<Ycsb>,
+    /// Run bank transfers between this many accounts instead of puts and gets. Each transfer is a transaction that
+    /// reads and writes two random accounts, so fewer accounts mean more conflicts.
+    #[arg(long, value_name = "COUNT", value_parser = value_parser!(u64).range(2..=1_000_000_000))]
+    #[arg(conflicts_with_all = ["reads", "ycsb", "keys", "value_bytes"])]
+    pub(crate) accounts: Option<u64>,
     /// Number of keys. All are written before the measurement starts.
     #[arg(long, value_name = "COUNT", default_value_t = 10_000, value_parser = value_parser!(u64).range(1..))]
     pub(crate) keys: u64,

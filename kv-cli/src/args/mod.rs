@@ -449,7 +449,7 @@ DELETE FROM table [WHERE ...];  BEGIN;  COMMIT;  ROLLBACK;  EXPLAIN [ANALYZE] ..
     /// if it reports a warning or a more serious problem.
     #[command(after_help = "Example: kv doctor --output json")]
     Doctor,
-    /// Measure the throughput and latency of puts and gets.
+    /// Measure the throughput and latency of puts and gets, or of transactions.
     ///
     /// The benchmark writes its own keys and deletes them afterwards.
     #[command(after_help = "Example: kv bench --rate 2000 --time 30s --plot latency.svg")]

@@ -10,7 +10,6 @@ use std::{io, thread};
 
 use hdrhistogram::Histogram;
 use indicatif::ProgressBar;
-use kv_client::ClientError;
 use kv_types::rng::Rng;
 
 use super::zipf;
@@ -24,14 +23,17 @@ pub(super) enum Operation {
     Put,
     Get,
     ReadModifyWrite,
+    Transfer,
 }
 
 /// The results of all clients.
 pub(super) struct Tally {
     /// The microseconds of the calls that succeeded, by [`Operation`].
-    latencies: [Histogram<u64>; 3],
+    latencies: [Histogram<u64>; 4],
+    /// The number of calls that succeeded, by client.
+    success_counts: Vec<u64>,
     pub(super) failed_count: u64,
-    pub(super) first_error: Option<ClientError>,
+    pub(super) first_error: Option<String>,
     /// Operations that were due and never began.
     pub(super) missed_count: u64,
     pub(super) time: Duration,
@@ -40,12 +42,23 @@ pub(super) struct Tally {
 impl Tally {
     /// The operations that have any latencies, by name.
     pub(super) fn series(&self) -> impl Iterator<Item = (&'static str, &Histogram<u64>)> {
-        ["put", "get", "rmw"].into_iter().zip(&self.latencies).filter(|(_, it)| !it.is_empty())
+        ["put", "get", "rmw", "transfer"]
+            .into_iter()
+            .zip(&self.latencies)
+            .filter(|(_, it)| !it.is_empty())
     }
 
-    fn note(&mut self, operation: Operation, result: Result<Duration, ClientError>) {
+    /// The fewest successful calls of any one client. Zero means that a client has starved.
+    pub(super) fn fewest_successes(&self) -> u64 {
+        self.success_counts.iter().copied().min().unwrap_or(0)
+    }
+
+    fn note(&mut self, client: usize, result: Result<Operation, String>, time: Duration) {
         match result {
-            Ok(time) => self.latencies[operation as usize] += time.as_micros().max(1) as u64,
+            Ok(operation) => {
+                self.latencies[operation as usize] += time.as_micros().max(1) as u64;
+                self.success_counts[client] += 1;
+            }
             Err(error) => {
                 self.failed_count += 1;
                 self.first_error.get_or_insert(error);
@@ -54,8 +67,8 @@ impl Tally {
     }
 }
 
-/// The next operation, and the number of its key.
-fn draw(args: &BenchArgs, rng: &mut Rng) -> (Operation, u64) {
+/// The next put or get, and the number of its key.
+pub(super) fn draw(args: &BenchArgs, rng: &mut Rng) -> (Operation, u64) {
     let (reads, write): (u64, Operation) = match args.ycsb {
         None => (args.reads, Operation::Put),
         Some(Ycsb::A) => (50, Operation::Put),
@@ -69,16 +82,17 @@ fn draw(args: &BenchArgs, rng: &mut Rng) -> (Operation, u64) {
     }
 }
 
-/// Runs the load. `operate` is given the number of a key.
+/// Runs the load. `operate` performs one random operation, and returns its kind or an error message.
 pub(super) fn run(
     args: &BenchArgs,
     bar: &ProgressBar,
-    operate: impl Fn(Operation, u64) -> Result<(), ClientError> + Sync,
+    operate: impl Fn(&mut Rng) -> Result<Operation, String> + Sync,
 ) -> io::Result<Tally> {
     let latencies =
-        [3; 3].map(|digits| Histogram::new(digits).expect("up to five digits are allowed"));
+        [3; 4].map(|digits| Histogram::new(digits).expect("up to five digits are allowed"));
     let tally = Mutex::new(Tally {
         latencies,
+        success_counts: vec![0; args.clients as usize],
         failed_count: 0,
         first_error: None,
         missed_count: 0,
@@ -89,7 +103,8 @@ pub(super) fn run(
     let end = args.time + args.rate.map_or(Duration::ZERO, |_| GRACE);
     // The clock starts when all threads exist, and not at all if one cannot be made.
     let (start, next): (OnceLock<Option<Instant>>, AtomicU64) = Default::default();
-    let client = |mut rng: Rng| {
+    let client = |id: u64| {
+        let mut rng = Rng::fork(id, "bench");
         let Some(start) = start.wait() else { return };
         while start.elapsed() < end
             && let number = next.fetch_add(1, Ordering::Relaxed)
@@ -99,20 +114,17 @@ pub(super) fn run(
                 .rate
                 .map_or_else(|| start.elapsed(), |rate| Duration::from_secs(number) / rate as u32);
             thread::sleep(due.saturating_sub(start.elapsed()));
-            let (operation, key): (Operation, u64) = draw(args, &mut rng);
-            let result = operate(operation, key).map(|()| start.elapsed() - due);
+            let result = operate(&mut rng);
+            let latency = start.elapsed() - due;
             let mut tally = tally.lock().unwrap_or_else(PoisonError::into_inner);
-            tally.note(operation, result);
+            tally.note(id as usize, result, latency);
             tally.time = tally.time.max(start.elapsed());
             bar.set_position(start.elapsed().as_secs());
         }
     };
     thread::scope(|scope| {
-        let spawn = |seed: u64| {
-            thread::Builder::new()
-                .spawn_scoped(scope, move || client(Rng::fork(seed, "bench")))
-                .map(drop)
-        };
+        let spawn =
+            |id: u64| thread::Builder::new().spawn_scoped(scope, move || client(id)).map(drop);
         let spawned = (0..args.clients).try_for_each(spawn);
         start.get_or_init(|| spawned.is_ok().then(Instant::now));
         spawned
@@ -127,7 +139,17 @@ mod tests {
 
     fn args() -> BenchArgs {
         let (rate, time, ycsb) = (Some(1_000), Duration::from_millis(100), None);
-        BenchArgs { clients: 1, rate, time, reads: 0, ycsb, keys: 1, value_bytes: 0, plot: None }
+        BenchArgs {
+            clients: 1,
+            rate,
+            time,
+            reads: 0,
+            ycsb,
+            accounts: None,
+            keys: 1,
+            value_bytes: 0,
+            plot: None,
+        }
     }
 
     #[test]
@@ -155,10 +177,24 @@ mod tests {
     }
 
     #[test]
+    fn a_client_without_a_success_is_reported() {
+        let lucky = OnceLock::new();
+        let serve_one_client = |_: &mut Rng| {
+            let client = thread::current().id();
+            let is_lucky = *lucky.get_or_init(|| client) == client;
+            is_lucky.then_some(Operation::Transfer).ok_or_else(|| "aborted".to_owned())
+        };
+        let args = BenchArgs { clients: 2, ..args() };
+        let tally = run(&args, &ProgressBar::hidden(), serve_one_client).unwrap();
+        assert_eq!(tally.series().map(|(name, _)| name).collect::<Vec<_>>(), ["transfer"]);
+        assert_eq!(tally.fewest_successes(), 0);
+    }
+
+    #[test]
     fn an_open_loop_counts_the_wait_behind_a_slow_store() {
-        let slow = |_, _| {
+        let slow = |_: &mut Rng| {
             thread::sleep(Duration::from_millis(51));
-            Ok(())
+            Ok(Operation::Put)
         };
         let tally = run(&args(), &ProgressBar::hidden(), slow).unwrap();
         let [puts, ..] = &tally.latencies;

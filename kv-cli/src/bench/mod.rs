@@ -1,5 +1,6 @@
-//! `kv bench`: a [load] of puts and gets, and its [report] and [plot].
+//! `kv bench`: a [load] of puts and gets or of [bank] transfers, and its [report] and [plot].
 
+mod bank;
 mod load;
 mod plot;
 mod report;
@@ -11,6 +12,7 @@ use std::io::Write;
 use kv_client::{Bytes, ClientError, WriteBatch};
 use kv_types::rng::Rng;
 
+use self::bank::{Audit, Bank, OPENING_BALANCE};
 use self::load::Operation;
 use crate::args::BenchArgs;
 use crate::exit::ExitCode;
@@ -28,6 +30,11 @@ pub(crate) fn run(
     args: &BenchArgs,
     out: &mut dyn Write,
 ) -> Result<ExitCode, Failure> {
+    if args.accounts.is_some() && session.client.is_eventual() {
+        let message = "--accounts runs transactions, which eventual keyspaces do not support; \
+                       choose another keyspace with --keyspace";
+        return Err(Failure::Usage(message.into()));
+    }
     // No other run has this timestamp, so the keys are nobody else's.
     let (client, now) = (&session.client, session.snapshot(None)?.timestamp());
     let prefix = format!("kv-bench/{now}/");
@@ -41,7 +48,11 @@ pub(crate) fn run(
     }
     let key = |number: u64| format!("{prefix}{number}");
     let mut rng = Rng::fork(now.0, "bench");
-    let value: Bytes = (0..args.value_bytes).map(|_| rng.below(256) as u8).collect();
+    let bank = args.accounts.map(|count| Bank::new(client, &prefix, count));
+    let value: Bytes = match bank {
+        Some(_) => OPENING_BALANCE.to_string().into(),
+        None => (0..args.value_bytes).map(|_| rng.below(256) as u8).collect(),
+    };
     let left_behind = |error: ClientError| Failure::Partly {
         cause: Box::new(error.into()),
         done: format!("writing keys under {prefix}"),
@@ -50,15 +61,23 @@ pub(crate) fn run(
     for_all_keys(session, args, "keys written", |batch, at| _ = batch.put(key(at), value.clone()))
         .map_err(left_behind)?;
     let bar = progress::bar(session.style.format, "seconds", Some(args.time.as_secs()));
-    let tally = load::run(args, &bar, |operation, at| {
+    let tally = load::run(args, &bar, |rng| {
+        if let Some(bank) = &bank {
+            return bank.transfer(rng).map(|()| Operation::Transfer);
+        }
+        let (operation, at) = load::draw(args, rng);
         let (get, put) = (|| client.get(key(at)), || client.put(key(at), value.clone()).map(drop));
-        match operation {
+        let result = match operation {
             Operation::Put => put(),
             Operation::Get => get().map(drop),
             Operation::ReadModifyWrite => get().and_then(|_| put()),
-        }
+            Operation::Transfer => unreachable!("only the bank makes transfers"),
+        };
+        result.map(|()| operation).map_err(|error| error.to_string())
     });
     drop(bar);
+    // The keys are removed and the measurement is printed even if the total cannot be read.
+    let audit = bank.as_ref().map(Bank::audit).transpose();
     let removed =
         for_all_keys(session, args, "keys removed", |batch, at| _ = batch.delete(key(at)));
     let tally = match tally {
@@ -72,10 +91,18 @@ pub(crate) fn run(
         .plot
         .iter()
         .try_for_each(|path| fs::write(path, plot::svg(&report::title(args), &tally)));
-    let printed = report::print(args, &tally, session.style, out);
+    let printed = report::print(
+        args,
+        &tally,
+        audit.as_ref().ok().and_then(Option::as_ref),
+        session.style,
+        out,
+    );
     removed.map_err(left_behind)?;
     drawn?;
-    printed.map(|()| ExitCode::of(tally.failed_count + tally.missed_count == 0))
+    printed?;
+    let is_balanced = audit?.as_ref().is_none_or(Audit::is_balanced);
+    Ok(ExitCode::of(is_balanced && tally.failed_count + tally.missed_count == 0))
 }
 
 fn for_all_keys(
@@ -84,11 +111,12 @@ fn for_all_keys(
     label: &'static str,
     add: impl Fn(&mut WriteBatch, u64),
 ) -> Result<(), ClientError> {
-    let bar = progress::bar(session.style.format, label, Some(args.keys));
+    let key_count = args.accounts.unwrap_or(args.keys);
+    let bar = progress::bar(session.style.format, label, Some(key_count));
     let step = (STEP_BYTES / args.value_bytes.max(1)).clamp(1, STEP_KEYS);
-    for first in (0..args.keys).step_by(step as usize) {
+    for first in (0..key_count).step_by(step as usize) {
         let mut batch = WriteBatch::new();
-        (first..args.keys.min(first + step)).for_each(|at| add(&mut batch, at));
+        (first..key_count.min(first + step)).for_each(|at| add(&mut batch, at));
         session.client.write_each(batch)?;
         bar.inc(step);
     }

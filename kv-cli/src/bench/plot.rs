@@ -16,9 +16,9 @@ const HEAD: &str = r#"<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 720 4
 <style>
 svg { font: 13px sans-serif; color: #222 } rect { fill: #fff } text { fill: currentColor }
 path { stroke: #8884 } polyline { fill: none; stroke: currentColor; stroke-width: 2 }
-.put, .rmw { color: #c4510a } .get { color: #1668c4; stroke-dasharray: 6 3 }
+.put, .rmw, .transfer { color: #c4510a } .get { color: #1668c4; stroke-dasharray: 6 3 }
 @media (prefers-color-scheme: dark) {
-  svg { color: #ddd } rect { fill: #16181c } .put, .rmw { color: #ffa05c } .get { color: #6db3ff }
+  svg { color: #ddd } rect { fill: #16181c } .put, .rmw, .transfer { color: #ffa05c } .get { color: #6db3ff }
 }
 </style>
 <rect width="720" height="410"/>

@@ -5,6 +5,7 @@ use std::io::Write;
 use hdrhistogram::Histogram;
 use serde_json::json;
 
+use super::bank::Audit;
 use super::load::Tally;
 use crate::args::BenchArgs;
 use crate::failure::Failure;
@@ -22,6 +23,12 @@ pub(super) fn title(args: &BenchArgs) -> String {
         .rate
         .map_or_else(|| "in a closed loop".to_owned(), |rate| format!("at {rate} per second"));
     let (clients, keys) = (counted(args.clients, "client"), counted(args.keys, "key"));
+    if let Some(accounts) = args.accounts {
+        return format!(
+            "{clients} {pace} for {:?}, transfers between {accounts} accounts",
+            args.time
+        );
+    }
     let ycsb: String = args.ycsb.map(|it| format!("YCSB {it:?}, ")).unwrap_or_default();
     format!(
         "{ycsb}{clients} {pace} for {:?}, {keys}, values of {} bytes",
@@ -41,11 +48,12 @@ pub(super) fn steps() -> impl Iterator<Item = u64> {
 pub(super) fn print(
     args: &BenchArgs,
     tally: &Tally,
+    audit: Option<&Audit>,
     style: Style,
     out: &mut dyn Write,
 ) -> Result<(), Failure> {
-    let (seconds, error) =
-        (tally.time.as_secs_f64(), tally.first_error.as_ref().map(ToString::to_string));
+    let seconds = tally.time.as_secs_f64();
+    let error = &tally.first_error;
     let (failed, missed) = (tally.failed_count, tally.missed_count);
     let mut object =
         json!({ "seconds": seconds, "failed": failed, "first_error": error, "missed": missed });
@@ -62,12 +70,21 @@ pub(super) fn print(
         }
         table.push(row);
     }
+    if let Some(audit) = audit {
+        object["aborts"] = audit.abort_count.into();
+        object["fewest_commits"] = tally.fewest_successes().into();
+        object["total"] = audit.total.into();
+        object["expected_total"] = audit.expected_total.into();
+    }
     if style.format == Format::Json {
         return style.print("", &object, out).map(drop);
     }
     writeln!(out, "{}\n", title(args))?;
     print_table(&table, out)?;
     tally.series().try_for_each(|(name, latencies)| print_histogram(name, latencies, out))?;
+    if let Some(audit) = audit {
+        print_audit(audit, tally, out)?;
+    }
     if let Some(error) = error {
         writeln!(out, "\n{} failed; first error: {error}", counted(failed, "operation"))?;
     }
@@ -76,6 +93,23 @@ pub(super) fn print(
             out,
             "\n{} never started: lower --rate or increase --clients",
             counted(missed, "operation")
+        )?;
+    }
+    Ok(())
+}
+
+fn print_audit(audit: &Audit, tally: &Tally, out: &mut dyn Write) -> Result<(), Failure> {
+    let Audit { abort_count, total, expected_total } = audit;
+    writeln!(out, "\naborted attempts: {abort_count} (latencies include retries)")?;
+    writeln!(out, "fewest commits of one client: {}", tally.fewest_successes())?;
+    if audit.is_balanced() {
+        writeln!(out, "total balance: {total}, as expected")?;
+    } else {
+        writeln!(out, "total balance: {total}, but it should be {expected_total}")?;
+        writeln!(
+            out,
+            "Unless the accounts expired, were evicted or were changed by another client, \
+             this is a bug: please report it."
         )?;
     }
     Ok(())
