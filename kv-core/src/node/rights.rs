@@ -239,17 +239,25 @@ impl Rights {
                 Err(Refusal::NotReady)
             };
         };
+        let mut allowance = |login: Login| {
+            let limited = access.user(login).filter(|user| user.is_rate_limited());
+            limited.map_or(usize::MAX, |user| {
+                self.meters.allowance(core.now, (login.user, user)).unwrap_or(0)
+            })
+        };
         // A batch ends before the first key that would be refused, which the client then asks for alone. If that is
         // the first one, the refusal is its answer.
         if let (ClientRequest::ReadMany { keys, .. }, Some(login)) = (&mut *request, caller.login())
         {
             let may_read_all: bool = access.is_admin(login);
             let is_allowed = |key: &&Key| may_read_all || access.allows(login, Right::Read, key);
-            let limited: Option<&User> = access.user(login).filter(|user| user.is_rate_limited());
-            let allowance: usize = limited.map_or(usize::MAX, |user| {
-                self.meters.allowance(core.now, (login.user, user)).unwrap_or(0)
-            });
-            keys.truncate(keys.iter().take(allowance).take_while(is_allowed).count().max(1));
+            keys.truncate(keys.iter().take(allowance(login)).take_while(is_allowed).count().max(1));
+        }
+        // All shards of an index read need the same permission, so only the rate limit can end it early.
+        if let (ClientRequest::SelectMany { shards, .. }, Some(login)) =
+            (&mut *request, caller.login())
+        {
+            shards.truncate(allowance(login).max(1));
         }
         let mut verdict: Result<(), Refusal> = access.judge_naming(caller, request, schema, &names);
         match &verdict {

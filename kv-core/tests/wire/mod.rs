@@ -1,5 +1,6 @@
 //! Frames and encodings: what is sent comes back, and what was never sent does no harm.
 
+mod batching;
 mod frames;
 mod kept;
 mod kept_10;

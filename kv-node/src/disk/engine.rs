@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use kv_core::id::ShardId;
-use kv_core::index::Selection;
+use kv_core::index::{Select, Selection};
 use kv_core::machine::Query;
 use kv_core::storage::{Read, StorageRequest};
 use kv_storage::UnknownVersion;
@@ -70,6 +70,11 @@ fn light_count(work: &[EngineWork]) -> Option<usize> {
             StorageRequest::Read(Read { query: Query::Gets(keys), .. }) => {
                 count += keys.len().div_ceil(KEYS_PER_READ)
             }
+            StorageRequest::Read(Read { query: Query::Selects(select, shards), .. })
+                if is_light_select(select) =>
+            {
+                count += shards.len()
+            }
             StorageRequest::Read(read) if is_light(&read.query) => count += 1,
             _ => return None,
         }
@@ -85,6 +90,10 @@ fn is_light(query: &Query) -> bool {
     let Query::Select(select, _) = query else {
         return matches!(query, Query::Get { .. } | Query::Run(_));
     };
+    is_light_select(select)
+}
+
+fn is_light_select(select: &Select) -> bool {
     match &select.what {
         Selection::Rows { limit, .. } => limit.rows <= LIGHT_ROWS_MAX,
         Selection::Holders { values, .. } => values.len() == 1,

@@ -200,6 +200,9 @@ pub(super) const ALL: &[Mutant] = mutants! {
     Core::WriteUnchecked: "index/races", 0, "unique";
     Core::CommitUnchecked: "index/races", 1, "unique";
     Core::ValueNotClaimed: "index/races", 0, "unique";
+    Core::ProbeBeforeClaim: "index/races", 0, "unique";
+    Core::SkippedShardEmpty: "index/races", 0, "indexes";
+    Core::IndexBatchPassesPrepared: "index/batches", 0, "indexes";
     Core::OwnDuplicateIgnored: "index/races", 0, "unique";
     Core::LookupIgnoresOwnWrites: "index/races", 0, "indexes";
     Core::BoundOffByOne: "sql/races", 1, "queries";

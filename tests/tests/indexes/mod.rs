@@ -1,5 +1,6 @@
 //! Indexes on real nodes: every way of writing, bad input, and backups.
 
+mod batches;
 mod import;
 mod race;
 mod sqlite;

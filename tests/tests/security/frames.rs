@@ -155,6 +155,12 @@ pub(super) fn all(name: &'static str) -> Vec<(&'static str, Request)> {
         Change::Access { change: AccessChange::RemoveRole("none".into()).into(), was_open: true },
     ];
     all.extend(changes.map(|it| change("administration", it)));
+    all.extend(selections.clone().map(|it| {
+        (
+            "queries",
+            Request::SelectMany { shards: vec![shard], select: select(it), is_issued: true },
+        )
+    }));
     all.extend(selections.map(|it| {
         ("queries", Request::Select { shard, epoch, select: select(it), is_issued: true })
     }));

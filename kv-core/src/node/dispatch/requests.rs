@@ -6,7 +6,7 @@ use crate::access::Caller;
 use crate::id::{RequestHandle, ShardId, Timestamp};
 use crate::machine::{Command, MetaCommand, Query, Run};
 use crate::node::members::{admin, forward, map};
-use crate::node::shared::batches::BatchQuery;
+use crate::node::shared::batches::{BatchQuery, Subject};
 use crate::node::shared::phase::Phase;
 use crate::node::shared::waiting::{LeaderQuery, ReplyTo, TxnPlace};
 use crate::node::txn::outcome;
@@ -76,7 +76,10 @@ impl Node {
                 self.core.start_read_at(shard, handle, Query::Get { key }, at)?;
             }
             ClientRequest::ReadMany { keys, time } => {
-                self.core.start_batch(BatchQuery { handle, keys, time })?
+                self.core.start_batch(BatchQuery { handle, subject: Subject::Keys(keys), time })?
+            }
+            ClientRequest::SelectMany { shards, select, is_issued } => {
+                return self.core.start_index_batch(handle, shards, select, is_issued);
             }
             ClientRequest::Inspect { shard, epoch, at, inspection } => {
                 let keys: KeyRange = inspection.keys();

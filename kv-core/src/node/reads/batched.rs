@@ -1,20 +1,22 @@
-//! Batched reads: the strings of many keys, of any shards that this node leads, in one request.
+//! Batched reads: the strings of many keys, or the same index read, on any shards that this node leads, in one request.
 //!
-//! A batch follows the [rules of single reads](super::at_leader), but all of its keys share one confirmation, one
-//! request to the store and one reply. It never waits for anything that concerns only some of its keys: a write that is
-//! on its way, a prepared transaction, another leader, or a shard that is much slower than the others. Such keys are
-//! *skipped*, and the client reads them alone.
+//! A batch follows the [rules of single reads](super::at_leader), but all of its reads share one timestamp, one
+//! confirmation, one request to the store and one reply. It never waits for anything that concerns only some of them: a
+//! write that is on its way, a prepared transaction, another leader, or a shard that is much slower than the others.
+//! Such reads are *skipped*, and the client sends them alone. So is a read that fails, which then gets its own error.
 
+use alloc::boxed::Box;
 use alloc::vec::Vec;
-use core::mem;
 
-use crate::id::{LogIndex, RequestHandle, ShardId, Timestamp};
+use crate::id::{LogIndex, RequestHandle, ShardId};
+use crate::index::Select;
 use crate::machine::{Answer, Query};
 use crate::node::Output;
 use crate::node::shared::Core;
-use crate::node::shared::batches::{BatchQuery, Readiness, WaitingBatch};
+use crate::node::shared::batches::{BatchQuery, Readiness, Subject, WaitingBatch};
+use crate::node::shared::waiting::LeaderQuery;
 use crate::observe::Stage;
-use crate::op::Key;
+use crate::op::{Key, Page};
 use crate::read::{Lookup, Lookups, ReadTime};
 use crate::storage::{Read, StorageRequest};
 use crate::tables::SerialMap;
@@ -28,67 +30,108 @@ pub(crate) struct BatchedReads {
 
 #[derive(Debug)]
 pub(crate) struct ServedBatch {
-    keys: Vec<Key>,
-    /// The places of the keys that are read because of a lease, with their shards.
+    subject: Subject,
+    /// The places of the reads that are served because of a lease, with their shards.
     by_lease: Vec<(usize, ShardId)>,
 }
+
+/// The shard of a read, with the entry that it must have applied; none if the read is skipped.
+type Source = Option<(ShardId, LogIndex)>;
 
 impl BatchedReads {
     /// Hands the batches that are ready to the store.
     pub(crate) fn serve(&mut self, core: &mut Core) {
-        let mut batches: Vec<WaitingBatch> = mem::take(&mut core.batches);
-        batches.retain_mut(|batch| {
-            let is_ready: bool = is_ready(core, batch);
-            if is_ready {
-                self.read(core, batch);
-            }
-            !is_ready
-        });
+        let mut batches: Vec<WaitingBatch> = core::mem::take(&mut core.batches);
+        let ready: Vec<WaitingBatch> =
+            batches.extract_if(.., |batch| is_ready(core, batch)).collect();
         core.batches = batches;
+        for batch in ready {
+            self.read(core, batch);
+        }
     }
 
-    fn read(&mut self, core: &mut Core, batch: &mut WaitingBatch) {
-        let (handle, at): (RequestHandle, Timestamp) = (batch.handle, batch.at);
+    fn read(&mut self, core: &mut Core, batch: WaitingBatch) {
+        let WaitingBatch { handle, at, .. } = batch;
         let states: Vec<Readiness> =
             batch.shards.iter().map(|wait| core.readiness(wait, batch.round)).collect();
         let mut by_lease: Vec<(usize, ShardId)> = Vec::new();
-        let mut gets: Vec<Option<(ShardId, LogIndex, Key)>> = Vec::with_capacity(batch.keys.len());
-        for (key, place) in batch.keys.iter().zip(&batch.places) {
-            let get = place.and_then(|place| {
-                let Readiness::Ready { is_by_lease } = states[place] else { return None };
-                let wait = &batch.shards[place];
-                let is_in_doubt: bool = core.replicas[&wait.shard].locking.is_in_doubt(key, at);
-                by_lease.extend(is_by_lease.then_some((gets.len(), wait.shard)));
-                (!is_in_doubt || planted!(BatchPassesPrepared))
-                    .then(|| (wait.shard, wait.index, key.clone()))
-            });
-            gets.push(get);
-        }
-        let Some(&(shard, at_least, _)) = gets.iter().flatten().next() else {
-            return reply(core, handle, Lookups { at, results: Vec::new() });
+        let sources = batch.places.iter().enumerate().map(|(number, place)| {
+            let Readiness::Ready { is_by_lease } = states[(*place)?] else { return None };
+            let wait = &batch.shards[(*place)?];
+            by_lease.extend(is_by_lease.then_some((number, wait.shard)));
+            Some((wait.shard, wait.index))
+        });
+        let read = match &batch.subject {
+            Subject::Keys(keys) => gets(core, &batch, keys, sources),
+            Subject::Index { select, .. } => selects(core, &batch, select, sources),
+        };
+        let Some(read) = read else {
+            return match batch.subject {
+                Subject::Keys(_) => reply(core, handle, Lookups { at, results: Vec::new() }),
+                Subject::Index { .. } => reply_with_pages(core, handle, Vec::new()),
+            };
         };
         core.recorder.enter(core.now, handle, Stage::Read);
-        self.served.insert(handle, ServedBatch { keys: mem::take(&mut batch.keys), by_lease });
-        let read = Read { handle, shard, at_least, timestamp: at, query: Query::Gets(gets) };
+        self.served.insert(handle, ServedBatch { subject: batch.subject, by_lease });
         core.outbox.push(Output::Store(StorageRequest::Read(read)));
     }
 }
 
+/// The store's read of the keys that no prepared transaction writes; none if all are skipped.
+fn gets(
+    core: &Core,
+    batch: &WaitingBatch,
+    keys: &[Key],
+    sources: impl Iterator<Item = Source>,
+) -> Option<Read> {
+    let get = |(key, source): (&Key, Source)| {
+        let (shard, index) = source?;
+        let mut is_in_doubt = core.replicas[&shard].locking.is_in_doubt(key, batch.at);
+        planted!(BatchPassesPrepared, is_in_doubt = false);
+        (!is_in_doubt).then(|| (shard, index, key.clone()))
+    };
+    let gets: Vec<_> = keys.iter().zip(sources).map(get).collect();
+    let &(shard, at_least, _) = gets.iter().flatten().next()?;
+    let query = Query::Gets(gets);
+    Some(Read { handle: batch.handle, shard, at_least, timestamp: batch.at, query })
+}
+
+/// The store's read of the shards on which no prepared transaction writes under the index; none if all are skipped.
+fn selects(
+    core: &Core,
+    batch: &WaitingBatch,
+    select: &Select,
+    sources: impl Iterator<Item = Source>,
+) -> Option<Read> {
+    let select = Box::new(select.clone());
+    let alone = LeaderQuery::newest(batch.handle, select.clone().into(), None);
+    let alone = LeaderQuery { at: batch.at, ..alone };
+    let is_decided = |(shard, _): &(ShardId, LogIndex)| {
+        planted!(IndexBatchPassesPrepared, return true);
+        core.replicas[shard].locking.doubt_about(&alone).is_none()
+    };
+    let shards: Vec<Source> = sources.map(|source| source.filter(is_decided)).collect();
+    let &(shard, at_least) = shards.iter().flatten().next()?;
+    let query = Query::Selects(select, shards);
+    Some(Read { handle: batch.handle, shard, at_least, timestamp: batch.at, query })
+}
+
 impl ServedBatch {
     /// Takes the answer of the store.
-    pub(crate) fn on_read(self, core: &mut Core, handle: RequestHandle, answer: Answer) {
-        let Answer::Lookups(mut lookups) = answer else {
-            // Something expires. Skipping those keys would make every read of a cache take two round trips.
-            return core.restart_batch(BatchQuery {
-                handle,
-                keys: self.keys,
-                time: ReadTime::Fresh,
-            });
-        };
-        for (place, _) in self.by_lease.into_iter().filter(|(_, shard)| !core.has_lease(*shard)) {
-            lookups.results[place] = Lookup::Skipped;
+    pub(crate) fn on_read(mut self, core: &mut Core, handle: RequestHandle, answer: Answer) {
+        // A lease must still hold after the read.
+        self.by_lease.retain(|(_, shard)| !core.has_lease(*shard));
+        let unconfirmed = self.by_lease.into_iter().map(|(place, _)| place);
+        if let Answer::Lookups(mut lookups) = answer {
+            unconfirmed.for_each(|place| lookups.results[place] = Lookup::Skipped);
+            reply(core, handle, lookups);
+        } else if let Answer::Pages(mut pages) = answer {
+            unconfirmed.for_each(|place| pages[place] = None);
+            reply_with_pages(core, handle, pages);
+        } else {
+            // A key expires. Skipping those keys would make every read of a cache take two round trips.
+            core.restart_batch(BatchQuery { handle, subject: self.subject, time: ReadTime::Fresh });
         }
-        reply(core, handle, lookups);
     }
 }
 
@@ -112,4 +155,12 @@ fn reply(core: &mut Core, handle: RequestHandle, lookups: Lookups) {
         watch.weight = lookups.results.iter().filter(|it| **it != Lookup::Skipped).count() as u64;
     }
     core.reply(handle, ClientReply::ReadMany(lookups));
+}
+
+fn reply_with_pages(core: &mut Core, handle: RequestHandle, pages: Vec<Option<Page>>) {
+    // A skipped shard counts when it is read alone.
+    if let Some(watch) = core.recorder.requests.get_mut(&handle) {
+        watch.weight = pages.iter().flatten().count() as u64;
+    }
+    core.reply(handle, ClientReply::Pages(pages));
 }

@@ -39,8 +39,7 @@ impl Core {
         subject: Query,
         at: Timestamp,
     ) -> Result<(), Refusal> {
-        let is_calm = self.replicas.get(&shard).is_some_and(|replica| replica.unstamped.is_empty());
-        if at == Timestamp::MAX || !(is_calm || planted!(IssuedReadPassesUnstamped)) {
+        if at == Timestamp::MAX || !self.has_no_unstamped_write(shard) {
             return self.start_read_at(shard, handle, subject, at);
         }
         self.admit_read(
@@ -48,6 +47,12 @@ impl Core {
             LeaderQuery { at, ..LeaderQuery::newest(handle, subject, None) },
             true,
         )
+    }
+
+    /// Returns whether no write of a shard waits for its timestamp.
+    pub(super) fn has_no_unstamped_write(&self, shard: ShardId) -> bool {
+        planted!(IssuedReadPassesUnstamped, return true);
+        self.replicas.get(&shard).is_some_and(|replica| replica.unstamped.is_empty())
     }
 
     /// Begins a read as leader of the shard.

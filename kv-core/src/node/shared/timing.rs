@@ -132,6 +132,9 @@ pub(super) fn subject(request: &ClientRequest) -> Option<(Operation, ShardId, Op
         ClientRequest::Select { shard, select, .. } => {
             (Operation::Scan, *shard, Some(&select.shape.prefix))
         }
+        ClientRequest::SelectMany { shards, select, .. } => {
+            (Operation::Scan, *shards.first()?, Some(&select.shape.prefix))
+        }
         ClientRequest::Outcome { anchor, .. } => (Operation::Other, *anchor, None),
         ClientRequest::Eventual(request) => {
             let Request::Work { subject, .. } = &**request else { return None };

@@ -77,6 +77,14 @@ impl Setup {
         }
     }
 
+    /// A client that reads indexes. Most batch their reads like kv-client, and every third sends them singly like an
+    /// earlier release.
+    pub(crate) fn batching(scenario: &Scenario, share: &Share) -> Self {
+        let batches = share.client % 3 != 2 && !scenario.mixes_releases();
+        let framing = if batches { Framing::Batched } else { Framing::WithContext };
+        Self { framing, ..Self::new(scenario) }
+    }
+
     /// A client whose history is checked as a whole. Every second one is left with unknown outcomes.
     pub(crate) fn recorded(scenario: &Scenario, share: &Share) -> Self {
         Self {

@@ -2,7 +2,8 @@
 //!
 //! 1. The coordinator learns the values that its writes leave. Those of hashes it must ask for.
 //! 2. It locks the claim of each value, so that no other transaction is between its lookup and its commit.
-//! 3. It asks all shards for the holders of the values. Keys that it writes itself do not count.
+//! 3. It asks all shards for the holders of the values. Keys that it writes itself do not count. The connection
+//!    [combines](kv_types::wire::ReadBatcher) the probes for the shards of one node.
 //!
 //! Each stage sends requests and returns; the last answer lets the call go on. A shard has one waiting step for each
 //! transaction, so it gets one at a time, and a step covers many keys where it can.
@@ -61,7 +62,10 @@ impl Router {
         };
         unlocked.retain(|_, keys| !keys.is_empty());
         values.retain(|(_, values)| !values.is_empty());
-        if !unlocked.is_empty() {
+        // A probe proves nothing unless it begins after the claim is locked.
+        let mut locks_next = !unlocked.is_empty();
+        planted!(ProbeBeforeClaim, locks_next &= values.is_empty());
+        if locks_next {
             let count: usize = if *locks_singly { 1 } else { STEP_KEYS_MAX };
             let locks: Vec<(ShardId, Vec<Key>)> =
                 unlocked.iter_mut().map(|(shard, keys)| (*shard, take_last(keys, count))).collect();

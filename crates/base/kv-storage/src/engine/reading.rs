@@ -5,6 +5,7 @@
 //! snapshot left out, either. Such reads are refused, and never answered with leftover versions.
 
 use kv_types::id::{LogIndex, ShardId, Timestamp};
+use kv_types::index::Select;
 use kv_types::machine::{
     self, Answer, LocalShardId, Newest, Query, ReadView, StoredKey, StoredPage, decode_value,
 };
@@ -143,6 +144,9 @@ impl Engine {
         let Read { handle, query, timestamp, .. } = read;
         let answer = match query {
             Query::Gets(keys) => self.readable_tree().map(|tree| self.gets(tree, keys, *timestamp)),
+            Query::Selects(select, shards) => {
+                self.readable_tree().map(|_| self.selects(read, select, shards))
+            }
             _ => self.view_for(read).map(|view| match self.state.shards.get(&read.shard) {
                 Some(shard) => shard.machine.answer(&view, query, *timestamp),
                 None => machine::answer(&view, query, *timestamp),
@@ -187,6 +191,37 @@ impl Engine {
             results.push(result);
         }
         Ok(Answer::Lookups(Lookups { at, results }))
+    }
+
+    /// Answers a batched index read. Like [`Engine::gets`], it skips a shard whose own read would be refused.
+    fn selects(
+        &self,
+        batch: &Read,
+        select: &Select,
+        shards: &[Option<(ShardId, LogIndex)>],
+    ) -> Result<Answer, TreeError> {
+        let mut read = Read { query: Box::new(select.clone()).into(), ..*batch };
+        let mut pages = vec![None; shards.len()];
+        let mut bytes = 0;
+        for (page, shard) in pages.iter_mut().zip(shards) {
+            let Some((id, at_least)) = *shard else { continue };
+            read.shard = id;
+            read.at_least = at_least;
+            let (Some(shard), Ok(view)) = (self.state.shards.get(&id), self.view_for(&read)) else {
+                continue;
+            };
+            // Only a transaction needs to know when the rows expire.
+            let (answer, _) = shard.machine.answer(&view, &read.query, read.timestamp)?.split();
+            // The first rows always fit, as they would in a reply of their own.
+            if bytes > 0 && bytes + answer.size() > BATCH_BYTES_MAX {
+                break;
+            }
+            bytes += answer.size();
+            if let Answer::Page(found) = answer {
+                *page = Some(found);
+            }
+        }
+        Ok(Answer::Pages(pages))
     }
 
     /// The view for a read, if the read is allowed.

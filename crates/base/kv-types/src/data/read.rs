@@ -182,6 +182,8 @@ pub enum Answer {
     Fetched(Box<Fetched>),
     /// The values of a batch.
     Lookups(Lookups),
+    /// The pages of a batched index read, without those of skipped shards.
+    Pages(Vec<Option<Page>>),
 }
 
 impl Answer {
@@ -189,10 +191,8 @@ impl Answer {
     pub fn size(&self) -> usize {
         match self {
             Self::Found(found) => found.as_ref().map_or(0, |found| found.value.size()),
-            Self::Page(page) => {
-                let rows = page.rows.iter();
-                rows.map(|row| row.key.bytes.len() + row.found.value.size() + ROW_BYTES).sum()
-            }
+            Self::Page(page) => page_size(page),
+            Self::Pages(pages) => pages.iter().flatten().map(page_size).sum(),
             Self::Tried(trial) => codec::encoded_bytes(trial),
             Self::Local(answer) => codec::encoded_bytes(answer),
             Self::Changes(changes) => codec::encoded_bytes(changes),
@@ -216,6 +216,10 @@ impl Answer {
         let Self::Until(answer, end) = self else { return (self, None) };
         (*answer, Some(end))
     }
+}
+
+fn page_size(page: &Page) -> usize {
+    page.rows.iter().map(|row| row.key.bytes.len() + row.found.value.size() + ROW_BYTES).sum()
 }
 
 /// The answer to a [`LocalQuery`](crate::machine::LocalQuery).

@@ -66,6 +66,9 @@ pub enum Query {
     /// The values of keys of several shards, each with the entry that its shard must have applied. The store answers it
     /// by [`look_up`], and skips a missing key.
     Gets(Vec<Option<(ShardId, LogIndex, Key)>>),
+    /// The same index read on several shards, each with the entry that it must have applied. The store answers with
+    /// [`Answer::Pages`], and skips a missing shard.
+    Selects(Box<Select>, Vec<Option<(ShardId, LogIndex)>>),
 }
 
 impl From<Box<Select>> for Query {
@@ -96,7 +99,9 @@ impl Query {
             (&range.start, range.end.as_ref().map_or(Bound::Unbounded, Bound::Excluded))
         }
         match self {
-            Self::Local(_) | Self::Fetch(_) | Self::Gets(_) => (&FIRST, Bound::Unbounded),
+            Self::Local(_) | Self::Fetch(_) | Self::Gets(_) | Self::Selects(..) => {
+                (&FIRST, Bound::Unbounded)
+            }
             Self::Get { key } => (key, Bound::Included(key)),
             Self::Run(run) => (&run.key, Bound::Included(&run.key)),
             Self::Scan { range, .. } | Self::List { range, .. } => of_range(range),
@@ -124,6 +129,7 @@ pub fn answer<V: ReadView>(view: &V, query: &Query, at: Timestamp) -> Result<Ans
         | Query::Select(..)
         | Query::Changes(_)
         | Query::Inspect(..)
+        | Query::Selects(..)
         | Query::Gets(_) => Ok(Answer::Refused(ValueError::broken())),
         Query::Run(run) => try_out(view, run, at, FormatLevel::FIRST),
         Query::Fetch(fetch) => Ok(Answer::Fetched(fetch::answer(view, fetch)?.into())),

@@ -1,4 +1,5 @@
-//! Reads that wait for one connection travel as one [`ClientRequest::ReadMany`].
+//! Reads that wait for one connection travel as one request: gets as [`ClientRequest::ReadMany`], and the same index
+//! read for several shards as [`ClientRequest::SelectMany`]. A node that does not know the batch gets the single reads.
 //!
 //! The router does not know of this: each read keeps its own correlation, timeout and retries, and gets a reply of its
 //! own. No read is delayed to fill a batch. One that the node skips is sent again alone, at once.
@@ -7,9 +8,9 @@ use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use core::slice;
 
-use super::versions::VERSION_BATCHES;
+use super::versions::{VERSION_BATCHES, VERSION_FEWER_ROUNDS};
 use super::{ClientReply, ClientRequest, Context, ReplyFrame, RequestFrame};
-use crate::op::Key;
+use crate::op::{Key, Page};
 use crate::read::{BATCH_KEYS_MAX, Lookup, Lookups, ReadTime};
 
 /// The most bytes of keys in a batch, which so stays a request that a node reads without waiting for memory.
@@ -32,6 +33,8 @@ struct Batch {
 #[derive(Debug, Default)]
 pub struct ReadBatcher {
     gathered: Vec<Batch>,
+    /// Batches of index reads. The members of each differ only in their shards.
+    selects: Vec<Vec<Request>>,
     /// The members of each batch, by the correlation of the first one, which is also that of the batch.
     sent: BTreeMap<u64, Vec<Request>>,
 }
@@ -57,12 +60,51 @@ fn are_alike(one: &Context, other: &Context) -> bool {
     is_same_caller && one.priority == other.priority && one.user == other.user
 }
 
+/// Returns whether an index read can join a batch.
+fn joins_selects(members: &[Request], (request, context): &Request) -> bool {
+    let (first, first_context) = &members[0];
+    let (
+        ClientRequest::Select { select, is_issued, .. },
+        ClientRequest::Select { select: first_select, is_issued: is_first_issued, .. },
+    ) = (&request.body, &first.body)
+    else {
+        return false;
+    };
+    members.len() < select.batch_shards_max()
+        && is_issued == is_first_issued
+        && select == first_select
+        && are_alike(first_context, context)
+}
+
+/// The request that stands for index reads of several shards.
+fn select_many(members: &[Request]) -> ClientRequest {
+    let shard_of = |(request, _): &Request| {
+        let ClientRequest::Select { shard, .. } = request.body else { return None };
+        Some(shard)
+    };
+    let ClientRequest::Select { select, is_issued, .. } = members[0].0.body.clone() else {
+        unreachable!("only index reads join such a batch");
+    };
+    let shards = members.iter().filter_map(shard_of).collect();
+    ClientRequest::SelectMany { shards, select, is_issued }
+}
+
 impl ReadBatcher {
     /// Keeps a read for a node that speaks `version` until [`ReadBatcher::take`]. Returns any other request.
     pub fn push(&mut self, (request, context): Request, version: u8) -> Option<Request> {
         // A traced request has a span of its own.
-        let may_join: bool = version >= VERSION_BATCHES && context.trace_id.is_none();
-        let Some((time, keys)) = reads_of(&request.body).filter(|_| may_join) else {
+        if version < VERSION_BATCHES || context.trace_id.is_some() {
+            return Some((request, context));
+        }
+        if let ClientRequest::Select { select, .. } = &request.body
+            && version >= VERSION_FEWER_ROUNDS
+            && request.body.is_known_to(version)
+            && select.batch_shards_max() > 1
+        {
+            self.push_select((request, context));
+            return None;
+        }
+        let Some((time, keys)) = reads_of(&request.body) else {
             return Some((request, context));
         };
         let (key_count, key_bytes) = (keys.len(), keys.iter().map(|key| key.bytes.len()).sum());
@@ -86,17 +128,41 @@ impl ReadBatcher {
         None
     }
 
+    fn push_select(&mut self, read: Request) {
+        // The reads of one lookup come in a row, so the search begins at the end.
+        match self.selects.iter_mut().rev().find(|members| joins_selects(members, &read)) {
+            Some(members) => members.push(read),
+            None => self.selects.push(alloc::vec![read]),
+        }
+    }
+
     /// The next request for the reads that were kept.
     pub fn take(&mut self) -> Option<Request> {
+        if !self.selects.is_empty() {
+            let members = self.selects.remove(0);
+            return self.send(members, select_many);
+        }
         if self.gathered.is_empty() {
             return None;
         }
-        let Batch { time, mut members, key_count, .. } = self.gathered.remove(0);
+        let Batch { time, members, key_count, .. } = self.gathered.remove(0);
+        self.send(members, |members| {
+            let mut keys: Vec<Key> = Vec::with_capacity(key_count);
+            members.iter().for_each(|member| keys.extend_from_slice(keys_of(member)));
+            ClientRequest::ReadMany { keys, time }
+        })
+    }
+
+    /// The request for a batch, whose members are remembered until its reply. A single read travels as it is.
+    fn send(
+        &mut self,
+        mut members: Vec<Request>,
+        combine: impl FnOnce(&[Request]) -> ClientRequest,
+    ) -> Option<Request> {
         if members.len() == 1 {
             return members.pop();
         }
-        let mut keys: Vec<Key> = Vec::with_capacity(key_count);
-        members.iter().for_each(|member| keys.extend_from_slice(keys_of(member)));
+        let body = combine(&members);
         let (correlation, mut context) = (members[0].0.correlation, members[0].1.clone());
         // The batch is too late only if all of its members are.
         context.time_left = members
@@ -106,7 +172,7 @@ impl ReadBatcher {
         if self.sent.len() > SENT_MAX {
             self.sent.pop_first();
         }
-        Some((RequestFrame { correlation, body: ClientRequest::ReadMany { keys, time } }, context))
+        Some((RequestFrame { correlation, body }, context))
     }
 
     /// Adds the replies that a reply stands for. Returns the requests that must be sent again, without this batcher.
@@ -114,6 +180,7 @@ impl ReadBatcher {
         let mut members: Vec<Request> = self.sent.remove(&reply.correlation).unwrap_or_default();
         let (at, mut results) = match (reply.body, members.is_empty()) {
             (ClientReply::ReadMany(Lookups { at, results }), false) => (at, results.into_iter()),
+            (ClientReply::Pages(pages), false) => return split_pages(members, pages, replies),
             // The refusal of a batch answers its first member. The others may fare better.
             (body, _) => {
                 replies.push(ReplyFrame { body, ..reply });
@@ -140,4 +207,22 @@ impl ReadBatcher {
         });
         members
     }
+}
+
+/// Adds a reply for each index read that has a page. Returns the others.
+fn split_pages(
+    mut members: Vec<Request>,
+    pages: Vec<Option<Page>>,
+    replies: &mut Vec<ReplyFrame>,
+) -> Vec<Request> {
+    let mut pages = pages.into_iter();
+    members.retain(|(request, _)| {
+        let mut page = pages.next().flatten();
+        planted!(SkippedShardEmpty, page = page.or(Some(Page::default())));
+        let Some(page) = page else { return true };
+        replies
+            .push(ReplyFrame { correlation: request.correlation, body: ClientReply::Page(page) });
+        false
+    });
+    members
 }

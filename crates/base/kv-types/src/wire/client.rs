@@ -294,6 +294,16 @@ pub enum ClientRequest {
         /// The question.
         inspection: Box<Inspection>,
     },
+    /// The same [`Self::Select`] for several shards that the node leads, answered by [`ClientReply::Pages`]. Since
+    /// version 12.
+    SelectMany {
+        /// The shards. The node skips those beyond its limit on the work for one request.
+        shards: Vec<ShardId>,
+        /// The query for each of them.
+        select: Box<Select>,
+        /// As in [`Self::Select`].
+        is_issued: bool,
+    },
 }
 
 /// Freshness that the answer of a replica must have.
@@ -630,6 +640,9 @@ pub enum ClientReply {
     AccessWith(Box<AccessView>, Box<crate::access::Extras>),
     /// Answer to `ReadMany`. Since version 11.
     ReadMany(Lookups),
+    /// Answer to `SelectMany`, in the order of its shards. A shard without a page, also one beyond the end of the list,
+    /// was skipped and must be asked alone. Since version 12.
+    Pages(Vec<Option<Page>>),
 }
 
 /// A node that has become a member.
@@ -663,6 +676,7 @@ impl From<Answer> for ClientReply {
             Answer::Page(page) => Self::Page(page),
             Answer::Changes(changes) => Self::Changes(changes),
             Answer::Lookups(lookups) => Self::ReadMany(lookups),
+            Answer::Pages(pages) => Self::Pages(pages),
             Answer::Tried(trial) => Self::Done(Box::new(trial.done)),
             Answer::Refused(error) => Self::Refused(error.into()),
             Answer::Until(answer, _) => (*answer).into(),

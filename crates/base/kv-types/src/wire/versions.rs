@@ -91,6 +91,7 @@ impl ClientRequest {
             Self::Select { select, .. } => version_of(select.level()),
             Self::Schema | Self::Access | Self::Changes { .. } => VERSION_RUNS,
             Self::ReadMany { .. } | Self::Inspect { .. } => VERSION_BATCHES,
+            Self::SelectMany { select, .. } => version_of(select.level()).max(VERSION_FEWER_ROUNDS),
             Self::Write { op, .. } => version_of(op.level()),
             Self::Run { .. }
             | Self::Keyspaces
@@ -169,6 +170,7 @@ impl ClientReply {
             }
             Self::Txn(TxnReply::FetchedAt { .. }) => version_of(FormatLevel::CHUNKS),
             Self::ReadMany(_) => VERSION_BATCHES,
+            Self::Pages(_) => VERSION_FEWER_ROUNDS,
             Self::Txn(TxnReply::Fetched { .. } | TxnReply::Busy) => VERSION_RUNS,
             Self::Written(WriteResult::Done(_))
             | Self::Txn(TxnReply::Tried { .. })

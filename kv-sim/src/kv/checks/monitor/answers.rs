@@ -53,7 +53,7 @@ impl Answers {
                 let log = logs.shards.of(*shard);
                 Least::Read(vec![(*shard, log.term, log.applied.index)], now)
             }
-            ClientRequest::ReadMany { .. } => {
+            ClientRequest::ReadMany { .. } | ClientRequest::SelectMany { .. } => {
                 let all =
                     logs.shards.iter().map(|(shard, log)| (shard, log.term, log.applied.index));
                 Least::Read(all.collect(), now)
@@ -79,6 +79,7 @@ impl Answers {
             Query::Gets(gets) => {
                 gets.iter().flatten().map(|(shard, index, _)| (*shard, *index)).collect()
             }
+            Query::Selects(_, shards) => shards.iter().flatten().copied().collect(),
             _ => vec![(read.shard, read.at_least)],
         };
         for (shard, at_least) in &reads {

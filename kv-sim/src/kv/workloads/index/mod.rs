@@ -10,6 +10,8 @@ mod program;
 use super::tasks::{self, Event, Proof, Recorder};
 use crate::engine::Boot;
 use crate::kv::clients::caller::Caller;
+use crate::kv::clients::client::Share;
+use crate::kv::clients::process::Setup;
 use crate::kv::clients::workload::{History, Workload, crashing};
 use crate::scenario::{Scenario, WorkloadKind};
 pub(super) use forms::Forms;
@@ -32,7 +34,8 @@ impl Workload for Indexes {
     }
 
     fn client(&self, scenario: &Scenario, boot: Boot) -> Box<dyn Caller> {
-        tasks::client(scenario, &boot, |store| program::Program::new(store, scenario, &boot).run())
+        let setup = Setup::batching(scenario, &Share::new(scenario, &boot));
+        setup.spawn(scenario, &boot, |store| program::Program::new(store, scenario, &boot).run())
     }
 
     fn history(&self, _scenario: &Scenario) -> Box<dyn History> {

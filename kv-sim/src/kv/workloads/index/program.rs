@@ -47,6 +47,7 @@ impl Program {
     pub(super) async fn run(mut self) {
         let pause: u64 = (1e9 / self.scenario.workload.rate_per_client.unwrap_or(100.0)) as u64;
         let is_manager: bool = self.share.client + 1 == self.share.client_count;
+        let is_renamer = self.share.client % 4 == 3;
         let mut is_loaded: bool = !is_manager;
         let store: Store = self.store.clone();
         while store.next_operation(self.rng.exponential(pause), &mut self.rng).await {
@@ -62,6 +63,7 @@ impl Program {
                     3 => self.transact(design, true).await,
                     4..7 => self.transact(design, false).await,
                     7..11 => self.batch().await,
+                    11 | 12 if is_renamer => self.rename_many().await,
                     _ if is_json => self.write_string().await,
                     _ => self.write_hash().await,
                 }
@@ -279,6 +281,32 @@ impl Program {
             }
             _ => WriteOp::Put { key: key.clone(), value: value.clone() },
         };
+        self.write_and_read_back((key, record), value, op).await
+    }
+
+    /// A streak of puts with new names, after which the router predicts that the next put has one too.
+    async fn rename_many(&mut self) -> Result {
+        const RENAME_COUNT: u32 = 6;
+        for number in 0..=RENAME_COUNT {
+            let (key, mut record) = self.draw(true);
+            let stamp = self.share.value();
+            if number < RENAME_COUNT {
+                record.u = Some(format!("r{stamp}"));
+            }
+            let value = record.document(stamp);
+            let op = WriteOp::Put { key: key.clone(), value: value.clone() };
+            self.write_and_read_back((key, record), value, op).await?;
+        }
+        Ok(())
+    }
+
+    /// Makes a write of a string, which must be stored exactly if it reports success.
+    async fn write_and_read_back(
+        &self,
+        (key, record): (Key, Record),
+        value: Value,
+        op: WriteOp,
+    ) -> Result {
         let result: Result<Answer> = self.write(Call::Write(op), &[(key.clone(), record)]).await;
         let (version, read) = match &result {
             Ok(Answer::Written(

@@ -20,6 +20,7 @@ use super::tasks::{self, Event, Proof, Recorder, Store};
 use crate::engine::{Boot, Draw as _, Rng};
 use crate::kv::clients::caller::Caller;
 use crate::kv::clients::client::Share;
+use crate::kv::clients::process::Setup;
 use crate::kv::clients::workload::{History, Workload, crashing};
 use crate::scenario::{Scenario, WorkloadKind};
 use model::{Question, TABLES, Table};
@@ -49,7 +50,7 @@ impl Workload for Sql {
         let engine: Engine = Engine::default().with_page_rows(3 + 2 * share.client as u32);
         let mut own: Scenario = scenario.clone();
         own.workload.keys = own.workload.keys.max(2);
-        tasks::client(scenario, &boot, |store| {
+        Setup::batching(scenario, &share).spawn(scenario, &boot, |store| {
             Program { store, engine, rng, share, scenario: own }.run()
         })
     }

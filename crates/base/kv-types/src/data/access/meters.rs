@@ -73,9 +73,7 @@ impl Meters {
             sessions.add(1);
         } else if user.is_rate_limited() && is_work(request, is_admin) {
             self.allowance(now, (id, user))?;
-            let count: usize =
-                if let ClientRequest::ReadMany { keys, .. } = request { keys.len() } else { 1 };
-            self.charge(id, count.max(1), codec::encoded_bytes(request));
+            self.charge(id, request_count(request).max(1), codec::encoded_bytes(request));
         }
         Ok(())
     }
@@ -110,6 +108,16 @@ impl User {
     /// Returns whether the user's requests or bytes per second are limited.
     pub fn is_rate_limited(&self) -> bool {
         self.limits.requests.or(self.limits.bytes).is_some()
+    }
+}
+
+/// The number of requests that a batch stands for, so that batching does not change a user's limit.
+#[expect(clippy::wildcard_enum_match_arm, reason = "no other request is a batch")]
+fn request_count(request: &ClientRequest) -> usize {
+    match request {
+        ClientRequest::ReadMany { keys, .. } => keys.len(),
+        ClientRequest::SelectMany { shards, .. } => shards.len(),
+        _ => 1,
     }
 }
 

@@ -154,7 +154,9 @@ impl Judge<'_> {
                 self.range(range)
             }
             ClientRequest::Changes { question, .. } => self.range(&question.range),
-            ClientRequest::Select { select, .. } => self.select(select),
+            ClientRequest::Select { select, .. } | ClientRequest::SelectMany { select, .. } => {
+                self.select(select)
+            }
             ClientRequest::Write { request, op, .. } => {
                 self.write(op).and_then(|()| self.session(request.session))
             }

@@ -255,6 +255,19 @@ impl Select {
         self.program.iter().map(|program| program.level()).fold(self.shape.level(), Ord::max)
     }
 
+    /// The most shards that answer this query in one request, at least one. Together they read no more rows than fit
+    /// in a page, so a batch occupies the store no longer than a single read can.
+    #[doc(hidden)]
+    pub fn batch_shards_max(&self) -> usize {
+        let row_count = match &self.what {
+            Selection::Rows { limit, .. } => limit.rows as usize,
+            Selection::Holders { values, .. } => values.len(),
+            // A scan fills its pages, so most shards would be skipped for lack of space in the reply.
+            Selection::Keys { .. } => return 1,
+        };
+        (PageLimit::MAX.rows as usize / row_count.max(1)).clamp(1, crate::read::BATCH_KEYS_MAX)
+    }
+
     /// The same question about another range.
     #[must_use]
     pub fn within(&self, other: KeyRange, other_limit: PageLimit) -> Self {

@@ -383,6 +383,12 @@ declare_mutants! {
     CommitUnchecked = "commit-unchecked",
     /// A transaction looks a unique value up without locking it.
     ValueNotClaimed = "value-not-claimed",
+    /// A transaction looks a unique value up before it locks it.
+    ProbeBeforeClaim = "probe-before-claim",
+    /// A client takes a shard that a batched index read has skipped for empty.
+    SkippedShardEmpty = "skipped-shard-empty",
+    /// A batched index read does not skip a shard with a prepared write under the index.
+    IndexBatchPassesPrepared = "index-batch-passes-prepared",
     /// A transaction gives two of its keys the same unique value.
     OwnDuplicateIgnored = "own-duplicate-ignored",
     /// A lookup in a transaction does not show the writes of that transaction.
