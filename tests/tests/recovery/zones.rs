@@ -59,3 +59,42 @@ fn each_zone_is_lost_in_turn_and_all_shards_keep_serving() {
         report(&output, 0);
     }
 }
+
+/// The setup that the manual describes for machines with many cores.
+#[test]
+#[ignore = "slow"]
+fn nodes_that_share_a_machine_share_no_shard() {
+    let mut cluster = Cluster::builder(6).options(&["--replicas", "3", "--shards", "32"]).prepare();
+    for at in 0..6 {
+        let mut command = cluster.command(at);
+        command.arg(format!("--zone=machine-{}", at / 2));
+        cluster.start_with(at, command);
+    }
+    cluster.wait_until_ready();
+    // The first placement ignores zones, so the replicas still have to move.
+    await_survivable(&cluster);
+    cluster.wait_until_settled(6);
+    let map = cluster.client().map().unwrap().map;
+    let place_of = |node| (0..6).position(|at| map.address(node).unwrap().0 == cluster.address(at));
+    let mut replica_counts = [0; 6];
+    for entry in &map.shards {
+        let places: Vec<usize> = entry.voters.iter().filter_map(|node| place_of(*node)).collect();
+        let mut machines: Vec<usize> = places.iter().map(|at| at / 2).collect();
+        machines.sort_unstable();
+        assert_eq!(machines, [0, 1, 2], "{entry:?}");
+        places.iter().for_each(|at| replica_counts[*at] += 1);
+    }
+    assert!(
+        replica_counts.iter().all(|count| *count >= 11),
+        "{replica_counts:?} of 33 per machine"
+    );
+
+    let busiest = (0..6).max_by_key(|at| cluster.led_count(*at)).unwrap();
+    let machine = busiest / 2;
+    cluster.kill(2 * machine);
+    cluster.kill(2 * machine + 1);
+    cluster
+        .kv("--timeout 60 bench --accounts 1000 --clients 4 --time 1s")
+        .succeeds()
+        .says("as expected");
+}
