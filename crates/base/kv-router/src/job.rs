@@ -125,6 +125,8 @@ pub(super) struct Job {
     pub(super) attempt: Option<TxnHandle>,
     /// True if a write of one key is run again as a transaction, which is then that attempt.
     pub(super) is_rerun: bool,
+    /// True if that write has not been tried as a plain one, because it was expected to be rejected.
+    pub(super) is_predicted: bool,
     /// The reason for which the last attempt of a batch was aborted.
     pub(super) last_abort: Option<AbortReason>,
     /// A node that gave no useful answer: another replica is asked if there is one.
@@ -178,6 +180,7 @@ impl Job {
             last_refusal: None,
             attempt: None,
             is_rerun: false,
+            is_predicted: false,
             last_abort: None,
             avoided: None,
             replica: None,

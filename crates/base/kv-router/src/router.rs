@@ -6,6 +6,7 @@ mod commit;
 mod drafting;
 mod eventual;
 mod patience;
+mod predicting;
 mod refusal;
 mod relays;
 mod rerun;
@@ -71,6 +72,8 @@ pub struct Router {
     leaders: SortedMap<ShardId, NodeId>,
     /// The newest schema that a node has told. The router knows only as much as unique indexes make it learn.
     schema: Arc<Schema>,
+    /// The puts with new values under the unique indexes of that schema, by the id of the index.
+    streaks: SortedMap<u32, predicting::Streak>,
     ids: Ids,
     jobs: SerialMap<CallId, Box<Job>>,
     /// The router's own ones among the jobs.
@@ -119,6 +122,7 @@ impl Router {
             members: Vec::new(),
             leaders: SortedMap::new(),
             schema: Arc::default(),
+            streaks: SortedMap::new(),
             ids: Ids::default(),
             jobs: SerialMap::default(),
             own: BTreeSet::new(),
@@ -317,6 +321,7 @@ impl Router {
                 self.seen.issued = self.seen.issued.max(*at);
             }
             self.ids.note_answered(call);
+            self.count_streak(&job);
             self.retries.on_answer(self.now, job.sent_count > 1);
         }
         self.outputs.push_back(RouterOutput::Done { call: id, result });
@@ -437,6 +442,9 @@ impl Router {
 
     /// Pauses before the next attempt, if there may be one: exponential, with half of it jittered.
     fn pause(&mut self, id: CallId) {
+        if self.withdraw_instead_of_retry(id) {
+            return;
+        }
         let batch = self.jobs.get(&id).and_then(|job| self.txns.get(&job.step()?.handle)?.call);
         self.leave_throttle(batch.unwrap_or(id));
         if !self.may_retry(id) {
@@ -458,6 +466,7 @@ impl Router {
         if !self.passes_throttle(id) {
             return;
         }
+        self.predict(id);
         let Some(job) = self.jobs.get(&id) else {
             return;
         };
@@ -724,6 +733,7 @@ impl Router {
             self.leaders.clear();
             self.ahead.clear();
             self.schema = Arc::default();
+            self.streaks.clear();
             self.homes.placements.clear();
             self.seen = Seen::default();
             for id in self.jobs_where(|job| matches!(job.goal, Goal::CloseGap { .. })) {

@@ -458,6 +458,7 @@ impl Router {
         };
         txn.idle_until = idle_until;
         if let Some(call) = txn.call.take()
+            && !self.retry_unpredicted(call, &result)
             && !self.retry_batch(call, &result)
         {
             self.finish(call, result);

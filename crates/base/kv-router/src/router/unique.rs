@@ -45,6 +45,7 @@ impl Router {
     pub(super) fn learn_schema(&mut self, schema: Arc<Schema>) {
         if schema.version > self.schema.version {
             self.schema = schema;
+            self.streaks.clear();
         }
     }
 
@@ -58,7 +59,8 @@ impl Router {
         let Some(txn) = self.txns.get_mut(&handle) else { return false };
         let Some(Claims { values, unlocked, locks_singly, duplicate }) = txn.claims.as_deref_mut()
         else {
-            return true;
+            // A put without an indexed value needs no transaction.
+            return !self.withdraw_prediction(handle);
         };
         unlocked.retain(|_, keys| !keys.is_empty());
         values.retain(|(_, values)| !values.is_empty());
@@ -295,7 +297,13 @@ impl Router {
         let Some(txn) = self.txns.get_mut(&handle) else { return };
         txn.steps.remove(&id);
         match result {
-            Ok(page) if page.rows.iter().all(|row| txn.has_written(&row.key)) => self.go_on(handle),
+            Ok(page) if page.rows.is_empty() => self.go_on(handle),
+            Ok(page) if page.rows.iter().all(|row| txn.has_written(&row.key)) => {
+                // A put that keeps its value needs no transaction.
+                if !self.withdraw_prediction(handle) {
+                    self.go_on(handle);
+                }
+            }
             Ok(_) => self.fail(handle, duplicate.into()),
             Err(reason) => self.fail(handle, CallError::Aborted(reason)),
         }

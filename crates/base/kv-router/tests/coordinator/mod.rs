@@ -8,6 +8,7 @@ mod commit;
 mod drafts;
 mod fixtures;
 mod outcome;
+mod predicting;
 mod scans;
 mod steps;
 mod unique;

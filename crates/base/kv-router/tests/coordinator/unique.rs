@@ -39,6 +39,11 @@ fn schema() -> Schema {
         enforced_at: Some(1),
         is_finished: true,
     };
+    schema_with(index)
+}
+
+/// Version 1 of a schema, with one index.
+pub(super) fn schema_with(index: Index) -> Schema {
     codec::decode(&codec::encode(&(1_u64, 1_u32, vec![(0_u32, index)]))).unwrap()
 }
 
