@@ -240,12 +240,16 @@ impl Conditional {
 /// The key that an operation writes.
 fn written_key(op: &Action) -> Option<&Key> {
     match op.step()? {
-        TxnOp::Run { key, .. } | TxnOp::Put { key, .. } | TxnOp::Delete { key } => Some(key),
+        TxnOp::Run { key, .. }
+        | TxnOp::Put { key, .. }
+        | TxnOp::Delete { key }
+        | TxnOp::Remove { key } => Some(key),
         TxnOp::Get { .. }
         | TxnOp::GetForUpdate { .. }
         | TxnOp::Scan { .. }
         | TxnOp::Select(_)
         | TxnOp::Lock { .. }
+        | TxnOp::IgnoreExpiry(_)
         | TxnOp::Commit
         | TxnOp::Rollback => None,
     }

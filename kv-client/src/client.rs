@@ -380,7 +380,9 @@ fn confine(call: &mut Call, keyspace: KeyspaceId) {
         )
         | Call::Txn { op: TxnOp::Get { key } | TxnOp::GetForUpdate { key }, .. }
         | Call::Txn { op: TxnOp::Put { key, .. } | TxnOp::Delete { key }, .. }
-        | Call::Txn { op: TxnOp::Run { key, .. }, .. } => key.keyspace = keyspace,
+        | Call::Txn { op: TxnOp::Run { key, .. } | TxnOp::Remove { key }, .. } => {
+            key.keyspace = keyspace
+        }
         Call::ScanAt { range, .. }
         | Call::ListAt { range, .. }
         | Call::Txn { op: TxnOp::Scan { range, .. }, .. } => {
@@ -391,7 +393,12 @@ fn confine(call: &mut Call, keyspace: KeyspaceId) {
             writes.iter_mut().for_each(|write| write.key.keyspace = keyspace)
         }
         Call::Txn {
-            op: TxnOp::Commit | TxnOp::Rollback | TxnOp::Select(_) | TxnOp::Lock { .. },
+            op:
+                TxnOp::Commit
+                | TxnOp::Rollback
+                | TxnOp::Select(_)
+                | TxnOp::Lock { .. }
+                | TxnOp::IgnoreExpiry(_),
             ..
         }
         | Call::Timestamp

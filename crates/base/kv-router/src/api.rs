@@ -116,6 +116,20 @@ pub enum TxnOp {
         /// The present time since 1970, by which lifetimes are stretched while the cluster's clock lags.
         wall: Duration,
     },
+    /// While this is on, the transaction can commit after values that it reads have expired. Locks keep such values
+    /// from changing in any other way, so this suits work whose effect is the same whether they expire before or after
+    /// it, such as deleting them. Answered by [`Answer::Expiry`] with the earliest expiry that was ignored.
+    ///
+    /// NB: gets are cached, so do not use [`TxnOp::Get`] or [`TxnOp::GetForUpdate`] on such values meanwhile.
+    IgnoreExpiry(bool),
+    /// Locks and deletes a key, whose expiry does not abort the transaction. Answered by [`Answer::Expiry`] with the
+    /// time until which the key would have existed, so the caller knows only after the commit whether it has deleted
+    /// anything. If the result is already certain, the answer may instead be the [`Answer::Done`] of a typed delete.
+    /// Like the results of [`TxnOp::Lock`], it may be that of a deposed leader.
+    Remove {
+        /// The key.
+        key: Key,
+    },
 }
 
 /// The reason for which a call failed.

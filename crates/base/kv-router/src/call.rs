@@ -255,6 +255,8 @@ pub enum Answer {
     Changes(Box<feed::Changes>),
     /// Answer to a call for several keys.
     Lookups(Lookups),
+    /// The first millisecond in which a value is gone, or `u64::MAX` if it never expires.
+    Expiry(u64),
 }
 
 /// The place to which a request goes.
@@ -558,6 +560,7 @@ impl Call {
             Answer::Timestamp(_)
             | Answer::Outcome(TxnOutcome::Aborted)
             | Answer::Buffered
+            | Answer::Expiry(_)
             | Answer::RolledBack
             | Answer::Status(_)
             | Answer::Report(_)

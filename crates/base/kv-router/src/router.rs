@@ -5,6 +5,7 @@ mod callers;
 mod commit;
 mod drafting;
 mod eventual;
+mod expiry;
 mod patience;
 mod predicting;
 mod refusal;
@@ -693,7 +694,7 @@ impl Router {
             (Goal::Step(_), ClientReply::Txn(reply)) => self.on_step_reply(id, reply),
             (Goal::Step(step), ClientReply::TxnUntil(reply, until)) => {
                 if let Some(txn) = self.txns.get_mut(&step.handle) {
-                    txn.until = Some(txn.until.map_or(until, |known| known.min(until)));
+                    txn.see_expiry(until);
                 }
                 self.on_step_reply(id, reply);
             }

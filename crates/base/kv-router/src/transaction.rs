@@ -206,6 +206,8 @@ pub(super) struct Transaction {
     pub(super) lag_ms: u64,
     /// The first millisecond in which a value that the transaction has seen is gone.
     pub(super) until: Option<u64>,
+    /// Set during [`TxnOp::IgnoreExpiry`]: the earliest expiry that was kept out of `until`.
+    pub(super) ignored_expiry: Option<u64>,
     /// True if all operations on a key run at the moment of its first update.
     pub(super) is_time_stopped: bool,
     /// The check mark of the schema whose unique indexes it checks, or has checked.
@@ -253,6 +255,7 @@ impl Transaction {
             drafts: Drafts::default(),
             lag_ms: 0,
             until: None,
+            ignored_expiry: None,
             is_time_stopped: false,
             checked: 0,
             claims: None,
@@ -272,6 +275,10 @@ impl Transaction {
         let (key, value) = match op {
             TxnOp::Get { key } | TxnOp::GetForUpdate { key } | TxnOp::Delete { key } => (key, None),
             TxnOp::Put { key, value } => (key, Some(value)),
+            TxnOp::Remove { key } => {
+                self.drafts.trim();
+                (key, None)
+            }
             TxnOp::Run { key, ops } => {
                 ops.iter().try_for_each(Op::check)?;
                 check_total(
@@ -302,7 +309,7 @@ impl Transaction {
                 )?;
                 return check_total("operations", keys.len(), OPERATIONS_MAX);
             }
-            TxnOp::Commit | TxnOp::Rollback => return Ok(()),
+            TxnOp::IgnoreExpiry(_) | TxnOp::Commit | TxnOp::Rollback => return Ok(()),
         };
         check_size("key", key.bytes.len(), KEY_BYTES_MAX)?;
         check_size("value", value.map_or(0, Value::size), VALUE_BYTES_MAX)?;
@@ -315,13 +322,14 @@ impl Transaction {
         self.admit(op)?;
         match op {
             TxnOp::Put { key, value } => self.write(key.clone(), Some(value.clone())),
-            TxnOp::Delete { key } => self.write(key.clone(), None),
+            TxnOp::Delete { key } | TxnOp::Remove { key } => self.write(key.clone(), None),
             TxnOp::Get { .. }
             | TxnOp::GetForUpdate { .. }
             | TxnOp::Run { .. }
             | TxnOp::Scan { .. }
             | TxnOp::Select(_)
             | TxnOp::Lock { .. }
+            | TxnOp::IgnoreExpiry(_)
             | TxnOp::Commit
             | TxnOp::Rollback => Ok(()),
         }
@@ -424,7 +432,7 @@ impl Transaction {
             |(mut trial, until)| {
                 // The session needs the real timestamp.
                 trial.done.moment = Some(moment);
-                self.until = self.until.into_iter().chain(until).min();
+                until.into_iter().for_each(|until| self.see_expiry(until));
                 trial
             },
         ))
@@ -442,6 +450,33 @@ impl Transaction {
         (self.writes, self.updated, self.fields, self.chunked) = Default::default();
         (self.work, self.write_bytes, self.first_written) = Default::default();
         self.drafts.clear();
+    }
+
+    /// Notes that a value which the transaction has read expires in this millisecond.
+    pub(super) fn see_expiry(&mut self, end: u64) {
+        let earliest: &mut u64 = match &mut self.ignored_expiry {
+            Some(ignored) => ignored,
+            None => self.until.get_or_insert(end),
+        };
+        *earliest = end.min(*earliest);
+    }
+
+    /// Carries out [`TxnOp::IgnoreExpiry`], and returns its answer.
+    pub(super) fn ignore_expiry(&mut self, ignores: bool) -> u64 {
+        // A later scan must not use rows whose expiry was ignored.
+        self.ahead = None;
+        mem::replace(&mut self.ignored_expiry, ignores.then_some(u64::MAX)).unwrap_or(u64::MAX)
+    }
+
+    /// Deletes a key whose draft shows a stored value that the transaction has not written, and returns its end.
+    pub(super) fn remove_stored(&mut self, key: &Key) -> Option<Result<u64, CallError>> {
+        if self.writes.contains_key(key) {
+            return None;
+        }
+        let end: u64 = self.drafts.keys.get(key)?.stored_end()?;
+        // A typed delete would be replayed at an earlier moment, and feeds would report it for a key that has expired.
+        // The draft stays, which saves a request if the key is written again.
+        Some(self.replace(key.clone(), None, 0).map(|()| end))
     }
 
     /// Returns whether a value that the transaction has seen is gone at this moment.

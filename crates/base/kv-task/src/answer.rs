@@ -13,7 +13,7 @@ use kv_types::op::{Found, Page, WriteResult};
 use kv_types::read::Lookups;
 use kv_types::status::Status;
 use kv_types::txn::TxnOutcome;
-use kv_types::values::Done;
+use kv_types::values::{Done, Output, ValueError};
 use kv_types::wire::{AdminReply, Levels, MapView};
 use kv_types::{eventual, feed, meeting};
 
@@ -37,6 +37,7 @@ accessors! {
     deleted(Answer::Written(WriteResult::Delete { existed })) -> bool = existed;
     done(Answer::Done(done)) -> Done = *done;
     buffered(Answer::Buffered);
+    expiry(Answer::Expiry(end)) -> u64 = end;
     committed(Answer::Committed { commit_ts }) -> Option<Timestamp> = commit_ts;
     rolled_back(Answer::RolledBack);
     outcome(Answer::Outcome(outcome)) -> TxnOutcome = outcome;
@@ -52,6 +53,20 @@ accessors! {
     changes(Answer::Changes(page)) -> Box<feed::Changes> = page;
     eventual(Answer::Eventual(reply)) -> eventual::Reply = *reply;
     meeting(Answer::Meeting(reply)) -> meeting::Reply = *reply;
+}
+
+/// Unwraps the answer to [`TxnOp::Remove`](kv_router::TxnOp::Remove): the key has existed if the commit is before this
+/// millisecond.
+///
+/// # Errors
+/// If the delete has failed. *Nothing was changed.*
+#[track_caller]
+pub fn removed(answer: Answer) -> Result<u64, ValueError> {
+    if let Answer::Expiry(end) = answer {
+        return Ok(end);
+    }
+    let existed: bool = done(answer).result? == Output::Int(1);
+    Ok(if existed { u64::MAX } else { 0 })
 }
 
 /// Panics because a call or an operation returned the wrong kind of result.

@@ -155,7 +155,9 @@ fn classify(call: &Call) -> (CallKind, Vec<&Key>) {
         },
         Call::Txn { op, .. } => match op {
             TxnOp::Get { key } | TxnOp::GetForUpdate { key } => (false, vec![key]),
-            TxnOp::Put { key, .. } | TxnOp::Delete { key } => (true, vec![key]),
+            TxnOp::Put { key, .. } | TxnOp::Delete { key } | TxnOp::Remove { key } => {
+                (true, vec![key])
+            }
             TxnOp::Run { key, ops } => (ops.iter().any(|op| op.is_update()), vec![key]),
             TxnOp::Lock { keys, .. } => (false, keys.iter().collect()),
             op => (*op == TxnOp::Commit, Vec::new()),

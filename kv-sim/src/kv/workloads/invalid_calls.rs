@@ -230,7 +230,13 @@ fn invalidate(call: &mut Call, rng: &mut Rng) {
         | Call::Meeting(_)
         | Call::Outcome { .. }
         | Call::Txn {
-            op: TxnOp::Commit | TxnOp::Rollback | TxnOp::Select(_) | TxnOp::Lock { .. },
+            op:
+                TxnOp::Commit
+                | TxnOp::Rollback
+                | TxnOp::Select(_)
+                | TxnOp::Lock { .. }
+                | TxnOp::IgnoreExpiry(_)
+                | TxnOp::Remove { .. },
             ..
         } => unreachable!("{call:?} is not drawn"),
     }

@@ -91,7 +91,11 @@ impl Serial {
         let mut writes: BTreeMap<Key, Value> = BTreeMap::new();
         let end = loop {
             match attempt.next_op() {
-                TxnOp::Run { .. } | TxnOp::Select(_) | TxnOp::Lock { .. } => {
+                TxnOp::Run { .. }
+                | TxnOp::Select(_)
+                | TxnOp::Lock { .. }
+                | TxnOp::IgnoreExpiry(_)
+                | TxnOp::Remove { .. } => {
                     unreachable!("these keys hold plain strings")
                 }
                 TxnOp::Get { key } | TxnOp::GetForUpdate { key } => {

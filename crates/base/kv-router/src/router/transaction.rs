@@ -100,6 +100,8 @@ impl Router {
             TxnOp::Select(select) => self.select_locking(handle, select),
             TxnOp::Run { key, ops } => self.try_out(handle, key, ops),
             TxnOp::Lock { keys, wall } => self.lock_all(handle, &keys, wall),
+            TxnOp::IgnoreExpiry(ignores) => self.ignore_expiry(handle, ignores),
+            TxnOp::Remove { key } => self.remove(handle, key),
             TxnOp::Commit => self.commit(handle),
             TxnOp::Rollback => {
                 self.roll_back(handle);

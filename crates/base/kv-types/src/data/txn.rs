@@ -251,7 +251,10 @@ pub enum AbortReason {
     },
     /// The anchor decided to abort before the commit arrived: the coordinator was silent for too
     /// long, there was a question about the outcome, or a value that was read has expired.
-    #[error("it was abandoned before it committed")]
+    #[error(
+        "it was abandoned before it committed, for example because a key that it read expired (if keys \
+         expire constantly, scan and write them in smaller batches)"
+    )]
     GivenUp,
     /// The transaction exceeded the time that it may take.
     #[error("it exceeded the maximum transaction duration")]

@@ -64,6 +64,15 @@ impl Draft {
         self.version
     }
 
+    /// The first millisecond in which the stored value is gone, or `u64::MAX` if it never expires. None if nothing is
+    /// stored. A hash also ends with its last field.
+    pub fn stored_end(&self) -> Option<u64> {
+        let head: &Datum = self.head.as_ref()?;
+        let mut end: Option<u64> = head.end();
+        planted!(EndIgnoresLastField, end = end.filter(|_| head.kind() != super::Kind::Hash));
+        Some(end.unwrap_or(u64::MAX))
+    }
+
     /// Returns whether the next trial first repeats the earlier updates.
     pub fn is_stored_value(&self) -> bool {
         self.updated.is_none()

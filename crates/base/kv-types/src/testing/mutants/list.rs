@@ -734,4 +734,6 @@ declare_mutants! {
     EtcdLeaseExpiresEarly = "etcd-lease-expires-early",
     /// An etcd lock is granted when the previous waiter leaves, although an earlier one still holds it.
     EtcdLockSkipsHolder = "etcd-lock-skips-holder",
+    /// A delete counts a hash whose last field has expired before the commit.
+    EndIgnoresLastField = "end-ignores-last-field",
 }
