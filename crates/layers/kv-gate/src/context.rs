@@ -32,6 +32,7 @@ use kv_types::wire::Refusal;
 use crate::api::ClientId;
 use crate::args::Args;
 use crate::commands::{Command, Flag, Running};
+use crate::deletions::Deletions;
 use crate::error::{Error, Result, value_error};
 use crate::outbox::Outbox;
 use crate::resp::Reply;
@@ -86,6 +87,7 @@ pub(crate) struct Cx {
     pub(crate) claimed: BTreeSet<Key>,
     /// Publications that wait for the commit.
     pub(crate) deferred: Vec<Message>,
+    pub(crate) deletions: Deletions,
     /// Set while the transaction is shared with other commands.
     pub(crate) guard: Option<Box<Guard>>,
     pub(crate) attempt: Attempt,
@@ -120,6 +122,7 @@ impl Cx {
             request: None,
             claimed: BTreeSet::new(),
             deferred: Vec::new(),
+            deletions: Deletions::default(),
             guard: None,
             attempt: Attempt::First,
             permit: None,
@@ -308,7 +311,8 @@ impl Cx {
     }
 
     /// Commits. A command that has failed commits only its reads.
-    pub(crate) async fn end_transaction(&mut self, txn: TxnHandle, result: Result) -> Result {
+    pub(crate) async fn end_transaction(&mut self, txn: TxnHandle, mut result: Result) -> Result {
+        let deletions: Deletions = mem::take(&mut self.deletions);
         match result {
             Err(Error::Call(_) | Error::Fatal(_) | Error::Rerun) => {
                 return (self.roll_back().await, result).1;
@@ -319,14 +323,17 @@ impl Cx {
             }
             Ok(_) => {}
         }
-        self.commit_and_publish(txn).await?;
+        let commit_ts: Option<Timestamp> = self.commit_and_publish(txn).await?;
+        if let (Ok(reply), Some(commit_ts)) = (&mut result, commit_ts) {
+            deletions.correct(reply, commit_ts);
+        }
         result
     }
 
     /// Publications follow the commit, so that no subscriber hears of an attempt that is aborted.
-    pub(crate) async fn commit_and_publish(&mut self, txn: TxnHandle) -> Result<()> {
+    pub(crate) async fn commit_and_publish(&mut self, txn: TxnHandle) -> Result<Option<Timestamp>> {
         let outbox: Outbox = Outbox::reserve(self).await;
-        let result: Result<()> = self.commit(Call::Txn { txn, op: TxnOp::Commit }).await;
+        let result = self.commit(Call::Txn { txn, op: TxnOp::Commit }).await;
         outbox.finish(&self.shared, result.is_ok()).await;
         result
     }
@@ -362,18 +369,21 @@ impl Cx {
         }
     }
 
-    async fn commit(&self, call: Call) -> Result<()> {
+    async fn commit(&self, call: Call) -> Result<Option<Timestamp>> {
         self.outcome(self.shared.call(call).await).await
     }
 
-    /// The end of a call that commits. An outcome that has stayed unknown is asked for once more.
-    pub(crate) async fn outcome(&self, result: CallResult) -> Result<()> {
-        let Err(error) = result else { return Ok(()) };
+    /// The timestamp of a call that commits, if it wrote. An outcome that has stayed unknown is asked for once more.
+    pub(crate) async fn outcome(&self, result: CallResult) -> Result<Option<Timestamp>> {
+        let error: CallError = match result {
+            Ok(answer) => return Ok(answer::committed(answer)),
+            Err(error) => error,
+        };
         let CallError::UnknownOutcome { id: Some(id), .. } = error else {
             return Err(error.into());
         };
         match self.shared.call(Call::Outcome { id }).await {
-            Ok(Answer::Outcome(TxnOutcome::Committed { .. })) => Ok(()),
+            Ok(Answer::Outcome(TxnOutcome::Committed { commit_ts })) => Ok(Some(commit_ts)),
             Ok(Answer::Outcome(TxnOutcome::Aborted)) => {
                 Err(CallError::Aborted(AbortReason::GivenUp).into())
             }
@@ -523,11 +533,23 @@ impl Cx {
             assert_eq!(ops.len(), 1, "several operations are in a transaction");
             return self.run_unlocked(key.clone(), ops.remove(0)).await;
         };
+        let is_new: bool = self.admit(key, &ops).await?;
+        // Without a draft, a read alone would take a shared lock. Two transactions that both read a key and then write
+        // it would deadlock.
+        if is_new && !ops.iter().any(Op::is_update) {
+            ops.insert(0, Op::Key(KeyOp::Claim));
+        }
+        let op = TxnOp::Run { key: key.clone(), ops };
+        output_of(self.shared.call(Call::Txn { txn, op }).await?)
+    }
+
+    /// Checks and records operations that the transaction is about to run. Returns whether the key is new to it.
+    pub(crate) async fn admit(&mut self, key: &Key, ops: &[Op]) -> Result<bool> {
         // An operation that is refused here is an error of its command alone, and the transaction goes on.
         ops.iter().try_for_each(Op::check)?;
         self.pace(OPERATION_COST).await;
         if let Some(guard) = &mut self.guard {
-            guard.admit(key, &ops)?;
+            guard.admit(key, ops)?;
         }
         // The arguments of `MOVE` and `COPY` name only keys of the selected database.
         if key.keyspace != self.database.keyspace && ops.iter().any(Op::is_update) {
@@ -536,13 +558,7 @@ impl Cx {
         let is_new: bool = self.claimed.insert(key.clone());
         // Both the gate and the shard's leader keep the name.
         self.lock_bytes += if is_new { LOCK_BYTES + 2 * key.bytes.len() } else { 0 };
-        // Without a draft, a read alone would take a shared lock. Two transactions that both read a key and then write
-        // it would deadlock.
-        if is_new && !ops.iter().any(Op::is_update) {
-            ops.insert(0, Op::Key(KeyOp::Claim));
-        }
-        let op = TxnOp::Run { key: key.clone(), ops };
-        output_of(self.shared.call(Call::Txn { txn, op }).await?)
+        Ok(is_new)
     }
 
     /// Runs reads at one moment, side by side where that is possible. Only a failed call fails all.
@@ -575,10 +591,12 @@ impl Cx {
         if self.transaction().is_some() {
             self.begin(writes.iter().map(|write| write.key.clone()).collect()).await?;
             for TxnWrite { key, value } in writes {
-                let set = |Value::String(it)| {
-                    Op::String(StringOp::Set(it, Only::Always, Lifetime::Default))
+                let Some(Value::String(value)) = value else {
+                    self.remove(&key).await?;
+                    continue;
                 };
-                self.run(&key, value.map_or(Op::Key(KeyOp::Delete), set)).await?;
+                let set = StringOp::Set(value, Only::Always, Lifetime::Default);
+                self.run(&key, Op::String(set)).await?;
             }
             return Ok(());
         }
@@ -587,7 +605,9 @@ impl Cx {
             Some(TxnWrite { key, value: Some(value) }) => {
                 self.alone(Call::Write(WriteOp::Put { key, value })).await.map(drop)
             }
-            Some(_) | None => self.commit(Call::WriteBatch { age: self.age, writes }).await,
+            Some(_) | None => {
+                self.commit(Call::WriteBatch { age: self.age, writes }).await.map(drop)
+            }
         }
     }
 

@@ -329,7 +329,7 @@ async fn lead(
     } else {
         (cx.claimed, cx.deferred) = (baton.claimed, baton.messages);
         match cx.commit_and_publish(txn).await {
-            Ok(()) => End::Committed,
+            Ok(_) => End::Committed,
             Err(Error::Call(error)) if matches!(*error, CallError::UnknownOutcome { .. }) => {
                 End::Unknown(error)
             }

@@ -17,7 +17,7 @@
 //! - [`commands`]: the table of all commands, and a file for each family.
 //! - [`blocking`]: commands that wait. [`scripting`]: one run of a script.
 //! - [`context`]: one command, from its first read to its commit and its retries. [`pages`]: collections beyond the
-//!   limits of one operation.
+//!   limits of one operation. [`deletions`]: deletes whose replies depend on the commit timestamp.
 //! - [`state`]: all that tasks share, such as the connections and their memory. [`batches`] (the writes of
 //!   pipelines), [`topics`] (publications) and [`changes`] (notifications) are parts of it with tasks of their own;
 //!   [`tracking`] has the caches of clients, [`expiries`] their TTLs, and [`census`] counts keys for monitors.
@@ -39,6 +39,7 @@ mod changes;
 mod commands;
 mod context;
 mod crowd;
+mod deletions;
 mod draining;
 mod error;
 mod expiries;
@@ -47,6 +48,8 @@ mod groups;
 mod isolation;
 mod limits;
 mod lua;
+#[doc(hidden)]
+pub mod mutants;
 mod outbox;
 mod pages;
 mod resp;

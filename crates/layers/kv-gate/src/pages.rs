@@ -101,9 +101,11 @@ impl<'a> Pages<'a> {
             (Op::Set(SetOp::Members(after, _)), Output::Items(members)) => {
                 *after = members.last().cloned()
             }
-            (Op::Hash(HashOp::Fields(from, _)), Output::Fields(_, next)) => {
-                *from = next.clone().unwrap_or_default()
+            (Op::Hash(HashOp::Fields(from, _)), Output::Fields(_, Some(next))) => {
+                *from = next.clone()
             }
+            // Fields may have expired since they were counted.
+            (Op::Hash(HashOp::Fields(..)), Output::Fields(_, None)) => self.left = 0,
             (Op::Stream(StreamOp::Cells(names, from, _)), Output::Fields(cells, _)) => {
                 match (cells.last(), from) {
                     (Some((name, _)), End::Front) => {

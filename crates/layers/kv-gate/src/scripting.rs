@@ -36,6 +36,8 @@ const SMALL_BYTES: usize = 1024 * 1024;
 pub(crate) struct Scripting {
     /// True if the command must not be rerun: it has been already, or it may have published a message.
     pub(crate) is_last_run: bool,
+    /// True while a script runs, which sees the replies of its commands before the commit.
+    pub(crate) is_running: bool,
     /// The part of the client's memory that the scripts of this attempt hold outside of Lua.
     held_bytes: usize,
 }
@@ -82,7 +84,9 @@ pub(crate) async fn run(cx: &mut Cx, program: &Program, entry: Entry, may_write:
     let script: Script = pooled.interpreter.start(program, entry, seed, is_slow);
     // A script cannot wait, and its `SELECT` and its version of the protocol end with it.
     let outer = (cx.database, cx.is_resp3, mem::replace(&mut cx.attempt, Attempt::Last));
+    cx.scripting.is_running = true;
     let result: Result = follow(cx, script, may_write).await;
+    cx.scripting.is_running = false;
     (cx.database, cx.is_resp3, cx.attempt) = outer;
     cx.shared.with(|State { scripts, .. }| {
         match result {

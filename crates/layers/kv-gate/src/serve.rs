@@ -463,7 +463,7 @@ async fn run_sets(cx: &mut Cx, sets: &[Args]) -> Vec<Reply> {
     });
     let reply = |result: Result<()>| result.map_or_else(Reply::from, |()| Reply::OK);
     if let Some(result) = batches::write(&cx.shared, writes).await {
-        match cx.outcome(result).await {
+        match cx.outcome(result).await.map(drop) {
             // After an unknown outcome the batch may still commit, so its writes must not be sent again.
             Err(Error::Call(error)) if !matches!(*error, CallError::UnknownOutcome { .. }) => {
                 if mutants::is_active(Mutant::FailedBatchAnswered) {

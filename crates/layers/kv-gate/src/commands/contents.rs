@@ -7,17 +7,19 @@ use kv_transfer::rdb::{self, Dump, Event, Stop, Version};
 use kv_transfer::record::Item;
 use kv_transfer::{moment, operations};
 use kv_types::op::Key;
+use kv_types::planted;
 use kv_types::txn::{OPERATIONS_MAX, WRITE_BYTES_MAX};
 use kv_types::values::{End, Expiry, HashOp, KeyOp, Kind, ListOp, Op, StreamOp, StringOp, When};
 
 use super::databases::{Listing, database};
-use super::field_expiry::expiry_time;
+use super::field_expiry::{NO_FIELD, expiry_time};
 use super::keys::{PX, PXAT};
 use super::sets::members;
 use super::sorted::everything;
 use crate::args::{Args, integer};
 use crate::context::Cx;
 use crate::error::{Error, Result, command_error, ensure, ensure_fits, syntax};
+use crate::mutants::Mutant;
 use crate::resp::Reply;
 use crate::results::{Contents as _, Description};
 
@@ -48,10 +50,16 @@ async fn items(cx: &mut Cx, key: &Key, kind: Kind) -> Result<Vec<Item>> {
             for (name, value) in
                 cx.run(key, Op::Hash(HashOp::Fields(Bytes::new(), u64::MAX))).await?.fields()
             {
-                let time: Option<u64> = match description.has_expiring_fields {
-                    true => expiry_time(cx, key, &name).await?.0.try_into().ok(),
-                    false => None,
-                };
+                let mut time: Option<u64> = None;
+                if description.has_expiring_fields {
+                    let (end, _) = expiry_time(cx, key, &name).await?;
+                    let mut has_expired: bool = end == NO_FIELD;
+                    planted!(Mutant::CopyKeepsExpiredField, has_expired = false);
+                    if has_expired {
+                        continue;
+                    }
+                    time = end.try_into().ok();
+                }
                 items.push(Item::Field { name, value, expires: time.map(moment::of_millis) });
             }
             items
@@ -80,12 +88,23 @@ async fn contents(cx: &mut Cx, key: &Key, kind: Kind) -> Result<Vec<Op>> {
 /// Copies a value. Returns whether it did; none if the source does not exist.
 async fn transfer(cx: &mut Cx, keys: [&Key; 2], replaces: bool) -> Result<Option<bool>> {
     let [source, target] = keys;
+    let is_only_command: bool = cx.is_alone();
     cx.begin(vec![source.clone(), target.clone()]).await?;
     let Some(kind) = cx.kind(source).await? else { return Ok(None) };
     if source == target || (!replaces && cx.kind(target).await?.is_some()) {
         return Ok(Some(false));
     }
+    // A field keeps its expiry time, so it is gone from the copy whenever it is gone from the source. Only the end of
+    // the whole key matters, which reading its type has noted. But a later command of the same transaction could see
+    // such a field in the copy, or make it permanent.
+    let ignores_expiry: bool = is_only_command && kind == Kind::Hash;
+    if ignores_expiry {
+        cx.ignore_expiry(true).await?;
+    }
     let ops = contents(cx, source, kind).await?;
+    if ignores_expiry {
+        cx.ignore_expiry(false).await?;
+    }
     cx.run_all(target, ops).await.map(|_| Some(true))
 }
 

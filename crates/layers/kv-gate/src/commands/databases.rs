@@ -96,11 +96,13 @@ pub(super) struct Listing {
     /// The part that is not read yet.
     pub(super) rest: Option<KeyRange>,
     at: Option<Timestamp>,
+    /// True if a transaction may commit although listed keys have expired.
+    ignores_expiry: bool,
 }
 
 impl Listing {
     pub(super) fn new(range: KeyRange) -> Self {
-        Self { rest: Some(range), at: None }
+        Self { rest: Some(range), at: None, ignores_expiry: false }
     }
 
     pub(super) fn all(keyspace: KeyspaceId) -> Self {
@@ -120,7 +122,13 @@ impl Listing {
         // A transaction can list only strings, but that locks the range for the listing of a snapshot.
         if let Some(txn) = cx.transaction() {
             let scan = TxnOp::Scan { range: range.clone(), limit: PageLimit::MAX };
+            if self.ignores_expiry {
+                cx.ignore_expiry(true).await?;
+            }
             let page = answer::page(cx.shared.call(Call::Txn { txn, op: scan }).await?);
+            if self.ignores_expiry {
+                cx.ignore_expiry(false).await?;
+            }
             // The snapshot must be younger than the lock, so each page takes a new one.
             (next, self.at) = (page.next, None);
             range.end = next.clone().or(range.end);
@@ -210,7 +218,8 @@ async fn flush(cx: &mut Cx, mut args: Args, databases: Vec<Database>) -> Result 
     // The batches commit one by one, so every permission is checked before the first.
     prepare_flush(cx, &databases)?;
     for database in databases {
-        let mut listing = Listing::all(database.keyspace);
+        // Neither the effect nor the reply depends on which keys still exist at the commit.
+        let mut listing = Listing { ignores_expiry: true, ..Listing::all(database.keyspace) };
         while let Some(page) = listing.page(cx, PAGE_ROWS).await? {
             if !page.is_empty() {
                 let removals = page.into_iter().map(|(key, ..)| TxnWrite { key, value: None });

@@ -19,7 +19,7 @@ use crate::resp::Reply;
 use crate::results::Contents as _;
 
 /// The replies for a field, other than its time.
-const NO_FIELD: i64 = -2;
+pub(super) const NO_FIELD: i64 = -2;
 const NO_EXPIRY: i64 = -1;
 const UNCHANGED: i64 = 0;
 const CHANGED: i64 = 1;

@@ -72,7 +72,7 @@ pub(super) async fn delete(cx: &mut Cx, mut args: Args) -> Result {
         cx.begin(keys.clone()).await?;
     }
     for key in keys {
-        count += cx.int(&key, Op::Key(KeyOp::Delete)).await?;
+        count += i64::from(cx.delete_counted(&key).await?);
     }
     Ok(count.into())
 }

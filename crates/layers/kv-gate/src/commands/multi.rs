@@ -1,7 +1,7 @@
 //! `MULTI`, `EXEC` and `WATCH`.
 //!
 //! `EXEC` runs the queued commands as one transaction, or on one snapshot if they only read. `WATCH` notes
-//! the versions of keys, which the transaction compares under its locks.
+//! the versions of keys and the lengths of expiring hashes, which the transaction compares under its locks.
 
 use std::collections::BTreeSet;
 use std::mem;
@@ -10,16 +10,21 @@ use bytes::Bytes;
 use kv_router::CallError;
 use kv_types::mutants::{self, Mutant};
 use kv_types::op::Key;
+use kv_types::planted;
 use kv_types::txn::AbortReason;
+use kv_types::values::{HashOp, Op, Output};
 
 use super::{Command, Flag, check};
 use crate::args::Args;
 use crate::context::{Attempt, Cx};
 use crate::error::{Error, Result, command_error, ensure};
+use crate::mutants::Mutant as GateMutant;
 use crate::resp::Reply;
 use crate::results::Description;
-use crate::state::{Multi, Owner};
+use crate::state::{Multi, Owner, Watched};
 use crate::topics::By;
+
+const LENGTH: Op = Op::Hash(HashOp::Len);
 
 pub(super) async fn multi(cx: &mut Cx, _: Args) -> Result {
     cx.with_client(|client| {
@@ -44,7 +49,7 @@ pub(super) async fn watch(cx: &mut Cx, mut args: Args) -> Result {
     let is_open: bool = cx.with_client(|client| client.session.multi.is_open())?;
     ensure(!is_open, "WATCH inside MULTI is not allowed")?;
     let keys = cx.keys(&args.rest());
-    let found = cx.read_each(keys.iter().map(|key| (key.clone(), Description::OP)).collect()).await;
+    let found: Result<Vec<Watched>> = observe(cx, &keys).await;
     // As in Redis, a denied `WATCH` has no effect.
     if let Err(Error::Call(error)) = &found
         && !matches!(&**error, CallError::Refused(refusal) if refusal.is_denial())
@@ -55,17 +60,49 @@ pub(super) async fn watch(cx: &mut Cx, mut args: Args) -> Result {
             missed.extend(keys.iter().cloned());
         })?;
     }
-    for (key, output) in keys.into_iter().zip(found?) {
-        let description = Description::of(output?);
+    for (key, state) in keys.into_iter().zip(found?) {
         cx.with_client(|client| {
             let Multi { watched, missed, bytes, .. } = &mut client.session.multi;
             missed.remove(&key);
-            *bytes += key.bytes.len() + size_of::<(Key, Description)>();
+            *bytes += key.bytes.len() + size_of::<(Key, Watched)>();
             // A second `WATCH` of a key must not hide a change since the first one.
-            watched.entry(key).or_insert(description);
+            watched.entry(key).or_insert(state);
         })?;
     }
     Ok(Reply::OK)
+}
+
+async fn observe(cx: &mut Cx, keys: &[Key]) -> Result<Vec<Watched>> {
+    let reads = keys.iter().map(|key| (key.clone(), Description::OP)).collect();
+    let mut states: Vec<Watched> = Vec::with_capacity(keys.len());
+    for output in cx.read_each(reads).await? {
+        states.push(Watched { description: Description::of(output?), field_count: None });
+    }
+    // The versions were read first, so `EXEC` notices any write between the two reads.
+    let is_expiring = |(_, state): &(&Key, &mut Watched)| state.description.has_expiring_fields;
+    let hashes: Vec<(&Key, &mut Watched)> =
+        keys.iter().zip(&mut states).filter(is_expiring).collect();
+    let reads = hashes.iter().map(|(key, _)| (Key::clone(key), LENGTH)).collect();
+    for ((_, state), output) in hashes.into_iter().zip(cx.read_each(reads).await?) {
+        // A key that has another type by now counts as changed: no hash that exists is empty.
+        state.field_count = Some(if let Ok(Output::Int(count)) = output { count } else { 0 });
+    }
+    Ok(states)
+}
+
+/// Returns whether a key has been written since its `WATCH`, or it or one of its fields has expired.
+async fn has_changed(cx: &mut Cx, key: &Key, watched: &Watched) -> Result<bool> {
+    let then: Description = watched.description;
+    let now = Description::of(cx.run(key, Description::OP).await?);
+    // The store forgets the version of a removal in time, which is no change of the key.
+    let is_forgotten = !now.exists && now.version == 0;
+    if now.exists != then.exists || (now.version != then.version && !is_forgotten) {
+        return Ok(true);
+    }
+    planted!(GateMutant::WatchIgnoresLength, return Ok(false));
+    let Some(field_count) = watched.field_count else { return Ok(false) };
+    // This read also aborts the transaction if another field expires before the commit.
+    Ok(cx.int(key, LENGTH).await? != field_count)
 }
 
 pub(super) async fn unwatch(cx: &mut Cx, _: Args) -> Result {
@@ -153,10 +190,7 @@ async fn run(cx: &mut Cx, Multi { queued, watched, bytes, .. }: &Multi) -> Resul
         cx.begin(named.chain(watched.keys().cloned()).collect()).await?;
     }
     for (key, then) in watched.iter().filter(|_| !mutants::is_active(Mutant::WatchIgnored)) {
-        let now = Description::of(cx.run(key, Description::OP).await?);
-        // The store forgets the version of a removal in time, which is no change of the key.
-        let is_forgotten = !now.exists && now.version == 0;
-        if now.exists != then.exists || (now.version != then.version && !is_forgotten) {
+        if has_changed(cx, key, then).await? {
             return Ok(Reply::NullArray);
         }
     }
@@ -164,6 +198,7 @@ async fn run(cx: &mut Cx, Multi { queued, watched, bytes, .. }: &Multi) -> Resul
     cx.attempt = Attempt::Last;
     let mut replies: Vec<Reply> = Vec::with_capacity(queued.len());
     for (command, args) in queued {
+        cx.deletions.reply_index = replies.len();
         // As in Redis, the error of one command is its reply, and the others still take effect.
         replies.push(cx.start(command, args.clone()).await.or_else(Error::within_transaction)?);
     }

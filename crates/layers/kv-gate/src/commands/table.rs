@@ -333,7 +333,7 @@ const TRANSACTIONS: &[Command] = commands! {
     "exec" 1 [NoScript Immediate] NONE => multi::exec();
     "discard" 1 [NoScript Immediate] NONE => multi::discard();
     "watch" -2 [NoScript Immediate] ALL => multi::watch()
-        "the removal of a key that had expired before can count as a change";
+        "the removal of a key or field that had expired before can count as a change";
     "unwatch" 1 [NoScript] NONE => multi::unwatch();
 };
 

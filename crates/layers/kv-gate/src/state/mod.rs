@@ -45,7 +45,7 @@ use crate::tracking::Tracking;
 pub(crate) use client::{Client, Database, Replies, Session};
 pub(crate) use cursors::Cursors;
 pub(crate) use interpreters::{Owner, Pooled};
-pub(crate) use multi::Multi;
+pub(crate) use multi::{Multi, Watched};
 pub(crate) use scripts::{ScriptPermit, Scripts};
 pub(crate) use slow_log::SlowLog;
 pub(crate) use statistics::{Monitors, Statistics};

@@ -10,6 +10,15 @@ use crate::error::{Error, command_error};
 use crate::resp::{Reply, size_of_words};
 use crate::results::Description;
 
+/// The state of a key at its `WATCH`.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Watched {
+    pub(crate) description: Description,
+    /// The length of a hash whose fields expire. Expiry changes no version, but at one version the length can only
+    /// shrink, so an equal length means that no field has expired.
+    pub(crate) field_count: Option<i64>,
+}
+
 /// The requests and conditions of the next `EXEC`.
 #[derive(Debug, Default)]
 pub(crate) struct Multi {
@@ -17,7 +26,7 @@ pub(crate) struct Multi {
     pub(crate) queued: Option<Vec<Args>>,
     /// True if a request was refused.
     pub(crate) is_spoiled: bool,
-    pub(crate) watched: BTreeMap<Key, Description>,
+    pub(crate) watched: BTreeMap<Key, Watched>,
     /// The keys whose `WATCH` has failed. They count as changed, since a pipelining client goes on regardless.
     pub(crate) missed: BTreeSet<Key>,
     /// The memory of requests and watched keys.
