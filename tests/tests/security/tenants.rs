@@ -156,6 +156,11 @@ fn a_denial_names_the_keyspace_the_permission_and_the_remedy() {
             .env("KV_TOKEN", token),
         "write key GLOB",
     );
+    let reader: String = cluster.add_user("bob", Some((Right::Read, "default", "order/")));
+    fails(
+        cluster.kv("sql").arg("DELETE FROM keys WHERE key GLOB 'order/*'").env("KV_TOKEN", reader),
+        "needs write access to the keys that it changes",
+    );
     assert!(
         cluster
             .as_root("kv role grant of-ann read default --prefix 'a:*'")

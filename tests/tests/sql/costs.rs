@@ -97,8 +97,8 @@ fn work_of_a_transaction_grows_linearly_with_its_statements() {
                 run(&format!("UPDATE {name} SET b = 0 WHERE {column} = {number}")).changed_count(),
                 Some(1)
             );
-            // A lookup and a write for each statement, and one read of each written row by the next statement.
-            assert_eq!(steps.load(Relaxed), inserted_count + 3 * number - 1, "{name}");
+            // Each statement locks the writers' queue, looks up its row and writes it. The next one reads that row.
+            assert_eq!(steps.load(Relaxed), inserted_count + 4 * number - 1, "{name}");
         }
         let plan = client
             .wait(run(&format!("EXPLAIN ANALYZE SELECT b FROM {name} WHERE a = 1")).all())

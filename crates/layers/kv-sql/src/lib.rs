@@ -30,6 +30,8 @@ mod error;
 mod executor;
 mod lexer;
 mod link;
+#[doc(hidden)]
+pub mod mutants;
 mod parser;
 mod planner;
 mod session;

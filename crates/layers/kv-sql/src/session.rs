@@ -283,8 +283,13 @@ impl<S: Store> Session<S> {
         let context = Context { parameters, now, indexes: &indexes };
         let (query, write) = binder::bind(statement, access, table, &context).map_err(within)?;
         let Engine { memory, page_rows, .. } = &self.engine;
-        let executor =
-            Executor { link: &self.link, indexes: &indexes, memory, page_rows: *page_rows };
+        let executor = Executor {
+            link: &self.link,
+            indexes: &indexes,
+            memory,
+            page_rows: *page_rows,
+            is_autocommit: open.is_none(),
+        };
         match (&statement.command, write, open) {
             (Command::Explain { is_analyzed, .. }, ..) => {
                 executor.explain(query, *is_analyzed, open).await

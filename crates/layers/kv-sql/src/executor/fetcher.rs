@@ -6,7 +6,7 @@ use bytes::Bytes;
 use kv_router::{Call, TxnHandle, TxnOp};
 use kv_task::{Store, mismatch};
 use kv_types::id::Timestamp;
-use kv_types::index::Source;
+use kv_types::index::{Shape, Source};
 use kv_types::program::Content;
 use kv_types::values::{ErrorKind, HashOp, Head, KeyOp, Kind, Op, Output, StringOp};
 
@@ -36,6 +36,12 @@ impl Projection {
     pub(super) fn new(source: Option<Source>, fields: Vec<Bytes>) -> Arc<Self> {
         Self { source, fields: if source == Some(Source::Fields) { fields } else { Vec::new() } }
             .into()
+    }
+
+    /// The part that an index reads.
+    pub(super) fn of_index(shape: &Shape) -> Arc<Self> {
+        let fields = shape.columns.iter().map(|column| column.place.clone().into());
+        Self::new(Some(shape.source), fields.collect())
     }
 }
 

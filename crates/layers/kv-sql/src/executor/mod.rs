@@ -2,9 +2,11 @@
 //!
 //! A [`reader`] fetches the rows of a plan in batches. The [`pipeline`] groups, projects, sorts and limits them within
 //! its [`memory`], and hands them out in pages. [`writer`] changes the keys that such a query has found, unless
-//! they have [`unreadable`] values. The [`write_set`] shows these changes to later queries of the transaction.
+//! they have [`unreadable`] values. Its [`locks`] avoid deadlocks with other writers. The [`write_set`] shows these
+//! changes to later queries of the transaction.
 
 mod fetcher;
+mod locks;
 mod memory;
 mod pipeline;
 mod reader;
@@ -21,6 +23,7 @@ use serde::de::DeserializeOwned;
 use crate::binder::Query;
 use crate::error::Error;
 use crate::link::{Link, Outcome, Transaction};
+use crate::mutants::Mutant;
 use crate::planner::{self, Plan};
 use crate::typed;
 use fetcher::View;
@@ -51,6 +54,8 @@ pub struct Rows<S> {
     /// The memory of the rows of `RETURNING`.
     _lease: Option<Lease>,
     warnings: Vec<String>,
+    /// For each row of a `DELETE` that ignores expiry, the first millisecond in which it would be gone anyway.
+    ends: Vec<u64>,
 }
 
 impl<S> Default for Rows<S> {
@@ -63,6 +68,7 @@ impl<S> Default for Rows<S> {
             pipeline: None,
             _lease: None,
             warnings: Vec::new(),
+            ends: Vec::new(),
         }
     }
 }
@@ -80,7 +86,16 @@ impl<S: Store> Rows<S> {
         Self { warnings, ..Self::default() }
     }
 
-    pub(crate) fn committed_at(self, at: Option<Timestamp>) -> Self {
+    /// Records the commit. Rows that expired before it were not deleted by the statement.
+    pub(crate) fn committed_at(mut self, at: Option<Timestamp>) -> Self {
+        let mut ends: Vec<u64> = std::mem::take(&mut self.ends);
+        planted!(Mutant::DeleteReportsExpired, ends.clear());
+        if !ends.is_empty() {
+            let existed = |end: &u64| at.unwrap_or_default().millis() < *end;
+            self.changed_count = Some(ends.iter().filter(|end| existed(end)).count() as u64);
+            let returned = std::mem::take(&mut self.first).into_iter().zip(&ends);
+            self.first = returned.filter(|(_, end)| existed(end)).map(|(row, _)| row).collect();
+        }
         Self { at, ..self }
     }
 
@@ -150,24 +165,30 @@ pub(crate) struct Executor<'a, S> {
     pub(crate) indexes: &'a [&'a Index],
     pub(crate) memory: &'a Memory,
     pub(crate) page_rows: u32,
+    /// True if the statement is a transaction of its own, so its caller sees no result before the commit.
+    pub(crate) is_autocommit: bool,
 }
 
 impl<S: Store> Executor<'_, S> {
-    /// Plans a query. With `will_write` the keys that it names are locked for writing.
-    async fn pipeline(
-        &self,
-        query: Query,
-        txn: Option<&Transaction<S>>,
-        will_write: bool,
-    ) -> Outcome<Pipeline<S>, S> {
-        let mut plan: Plan = match &query.table {
-            Some(table) => planner::plan(&query, table, self.link.keyspace, self.indexes),
+    fn plan(&self, query: &Query) -> Plan {
+        match &query.table {
+            Some(table) => planner::plan(query, table, self.link.keyspace, self.indexes),
             None => Plan {
                 is_ordered: true,
                 description: ("row", "no table".to_owned()),
                 ..Plan::default()
             },
-        };
+        }
+    }
+
+    /// Starts a query. With `will_write` the keys that its plan names are locked for writing.
+    async fn pipeline(
+        &self,
+        query: Query,
+        mut plan: Plan,
+        txn: Option<&Transaction<S>>,
+        will_write: bool,
+    ) -> Outcome<Pipeline<S>, S> {
         let view: View = match txn {
             Some(_) if will_write && !plan.ranges.is_empty() && planted!(PrefixUnlocked) => {
                 View::Now
@@ -195,7 +216,8 @@ impl<S: Store> Executor<'_, S> {
     ) -> Outcome<Rows<S>, S> {
         let (columns, mut first): (Vec<String>, Vec<Row>) =
             (std::mem::take(&mut query.names), Vec::new());
-        let mut pipeline: Box<Pipeline<S>> = self.pipeline(query, txn, false).await?.into();
+        let plan: Plan = self.plan(&query);
+        let mut pipeline: Box<Pipeline<S>> = self.pipeline(query, plan, txn, false).await?.into();
         // The transaction may go on, or end, before anyone looks at the rows.
         if txn.is_some() {
             pipeline.fill_all(&mut first).await
@@ -218,7 +240,8 @@ impl<S: Store> Executor<'_, S> {
         is_analyzed: bool,
         txn: Option<&Transaction<S>>,
     ) -> Outcome<Rows<S>, S> {
-        let mut pipeline: Pipeline<S> = self.pipeline(query, txn, false).await?;
+        let plan: Plan = self.plan(&query);
+        let mut pipeline: Pipeline<S> = self.pipeline(query, plan, txn, false).await?;
         let columns: &[&str] =
             &["step", "detail", "examined", "rows", "ms"][..if is_analyzed { 5 } else { 2 }];
         if is_analyzed {

@@ -61,7 +61,7 @@ impl<S: Store> Reader<S> {
         plan: Plan,
         written: Option<WriteSet>,
     ) -> Self {
-        let Plan { keys, ranges, is_ordered, may_repeat, extreme_of, description } = plan;
+        let Plan { keys, ranges, is_ordered, may_repeat, extreme_of, description, .. } = plan;
         let needs_rows: bool = ranges.is_empty() || may_repeat || extreme_of.is_some();
         let program = Program {
             source: query.table.as_ref().and_then(|table| table.source),

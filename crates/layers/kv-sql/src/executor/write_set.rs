@@ -154,10 +154,7 @@ impl WriteSet {
                 .cloned()
                 .collect());
         }
-        let fields: Vec<Bytes> =
-            shape.columns.iter().map(|column| column.place.clone().into()).collect();
-        let fetcher =
-            Fetcher { link, view, projection: &Projection::new(Some(shape.source), fields) };
+        let fetcher = Fetcher { link, view, projection: &Projection::of_index(shape) };
         let mut pending: BTreeSet<Bytes> = std::mem::take(&mut self.state().index(shape).pending);
         pending.retain(|key| key.starts_with(&shape.prefix.bytes));
         for key in pending {

@@ -5,13 +5,14 @@
 
 use bytes::Bytes;
 use kv_router::TxnOp;
-use kv_task::Store;
-use kv_types::index::Scalar;
+use kv_task::{Store, answer};
+use kv_types::index::{Scalar, Source};
 use kv_types::program::{Content, Evaluator, Expr, Function, Input, Program, Step};
 use kv_types::values::{
     ErrorKind, HashOp, KeyOp, Lifetime, Only, Op, Output, StringOp, ValueError,
 };
 
+use super::locks::Locks;
 use super::memory::Lease;
 use super::pipeline::row_bytes;
 use super::unreadable::Unreadable;
@@ -21,6 +22,8 @@ use crate::binder::writes::{Action, Assignments, CHANGED_ROWS_MAX, Insert, OnCon
 use crate::encoding::{RowValue, empty_hash};
 use crate::error::key_error;
 use crate::link::{Outcome, Transaction};
+use crate::mutants::Mutant;
+use crate::planner::Plan;
 use crate::table::Table;
 
 /// From this many rows on, a statement locks all its keys at once instead of making a request for each.
@@ -49,18 +52,22 @@ impl<S: Store> Executor<'_, S> {
                 filter: None,
                 grouping: None,
             },
+            locks: Locks::new(self, txn, table),
             lease: self.memory.lease(),
             held_bytes: 0,
             changed_count: 0,
             returned: Vec::new(),
+            ends: Vec::new(),
         };
         writer.run().await?;
-        let Writer { changed_count, returned, lease, .. } = writer;
+        writer.locks.confirm().await?;
+        let Writer { changed_count, returned, lease, ends, .. } = writer;
         Ok(Rows {
             columns: query.names,
             changed_count: Some(changed_count),
             _lease: (!returned.is_empty()).then_some(lease),
             first: returned,
+            ends,
             ..Rows::default()
         })
     }
@@ -75,10 +82,13 @@ struct Writer<'a, S: Store> {
     write: &'a Write,
     /// Reads the inputs of the query from a value that is being written.
     program: Program,
+    locks: Locks<'a, S>,
     lease: Lease,
     held_bytes: usize,
     changed_count: u64,
     returned: Vec<Row>,
+    /// See [`Rows::ends`].
+    ends: Vec<u64>,
 }
 
 impl<S: Store> Writer<'_, S> {
@@ -86,27 +96,67 @@ impl<S: Store> Writer<'_, S> {
         match &self.write.action {
             Action::Insert(insert) => {
                 check_row_count(insert.rows.len())?;
+                self.locks.begin(&self.conflict_plans(insert)?).await?;
                 self.lock(insert.rows.iter().map(|(key, _)| key).collect()).await?;
                 for (key, values) in &insert.rows {
                     self.insert(insert, key, values).await?;
                 }
             }
             Action::Update(assignments) => {
-                let rows: Vec<Row> = self.find(assignments).await?;
+                let plan: Plan = self.plan().await?;
+                let rows: Vec<Row> = self.find(plan, assignments).await?;
                 self.lock(rows.iter().map(|row| key_of(row)).collect()).await?;
                 for row in rows {
                     self.update(assignments, row).await?;
                 }
             }
-            Action::Delete => {
-                for row in self.find(&Assignments::new()).await? {
-                    self.txn.written.record_delete(key_of(&row));
-                    self.txn.step(TxnOp::Delete { key: self.txn.link.key(key_of(&row)) }).await?;
-                    self.finish_row(|_| Ok(row))?;
-                }
-            }
+            Action::Delete => self.delete().await?,
         }
         Ok(())
+    }
+
+    /// Plans the search of an update or delete, and takes the locks that come before it.
+    async fn plan(&mut self) -> Outcome<Plan, S> {
+        let plan: Plan = self.executor.plan(self.query);
+        self.locks.begin(std::slice::from_ref(&plan)).await?;
+        self.locks.narrow(plan).await
+    }
+
+    async fn delete(&mut self) -> Outcome<(), S> {
+        let plan: Plan = self.plan().await?;
+        self.txn.step(TxnOp::IgnoreExpiry(self.may_ignore_expiry(&plan))).await?;
+        let rows: Vec<Row> = self.find(plan, &Assignments::new()).await?;
+        let ignored: u64 = answer::expiry(self.txn.step(TxnOp::IgnoreExpiry(false)).await?);
+        // Finding out when each row expires takes a second read, which rows without a TTL do not need.
+        let needs_ends: bool = ignored < u64::MAX && !rows.is_empty();
+        if needs_ends {
+            self.txn.lock_all(rows.iter().map(|row| key_of(row)).collect()).await?;
+        }
+        for row in rows {
+            self.txn.written.record_delete(key_of(&row));
+            let key = self.txn.link.key(key_of(&row));
+            if needs_ends {
+                self.ends.push(answer::removed(self.txn.step(TxnOp::Remove { key }).await?)?);
+            } else {
+                self.txn.step(TxnOp::Delete { key }).await?;
+            }
+            self.finish_row(|_| Ok(row))?;
+        }
+        Ok(())
+    }
+
+    /// Returns whether expiry can only take rows out of a `DELETE`, which then need not abort. Its result is corrected
+    /// [after the commit](Rows::committed_at).
+    fn may_ignore_expiry(&self, plan: &Plan) -> bool {
+        // A hash can begin to match when one of its fields expires.
+        let has_stable_rows: bool = self.table.source != Some(Source::Fields);
+        // With a limit, another row would take the place of one that expires.
+        let mut takes_all: bool =
+            self.query.offset == 0 && self.query.limit > Some(CHANGED_ROWS_MAX as u64);
+        planted!(Mutant::LimitIgnoresExpiry, takes_all = true);
+        // A retry settles a single key at less cost.
+        let has_many_rows: bool = !plan.ranges.is_empty() || plan.keys.len() > 1;
+        self.executor.is_autocommit && has_stable_rows && takes_all && has_many_rows
     }
 
     async fn lock(&self, keys: Vec<&Bytes>) -> Outcome<(), S> {
@@ -130,7 +180,7 @@ impl<S: Store> Writer<'_, S> {
     }
 
     /// The rows to update or delete, which have passed the check for unreadable values.
-    async fn find(&mut self, assignments: &Assignments) -> Outcome<Vec<Row>, S> {
+    async fn find(&mut self, plan: Plan, assignments: &Assignments) -> Outcome<Vec<Row>, S> {
         // What only the check needs is dropped page by page, because it might not fit into memory together.
         let exprs: Vec<&Expr> =
             assignments.iter().map(|(_, expr)| expr).chain(&self.write.returning).collect();
@@ -140,7 +190,8 @@ impl<S: Store> Writer<'_, S> {
             Some(*place) != document
                 && !exprs.iter().any(|expr| expr.contains(&Step::Input(*place)))
         });
-        let mut pipeline = self.executor.pipeline(self.query.clone(), Some(self.txn), true).await?;
+        let mut pipeline =
+            self.executor.pipeline(self.query.clone(), plan, Some(self.txn), true).await?;
         let mut rows: Vec<Row> = Vec::new();
         loop {
             let start: usize = rows.len();
@@ -246,12 +297,35 @@ impl<S: Store> Writer<'_, S> {
         Ok(self.finish_row(|writer| writer.row_of(key, &value))?)
     }
 
+    /// The plans with which an upsert is going to search unique indexes.
+    fn conflict_plans(&self, insert: &Insert) -> Result<Vec<Plan>, ValueError> {
+        let mut plans: Vec<Plan> = Vec::new();
+        // The key is the first input, and its plan has no range.
+        for target in insert.on_conflict.targets.iter().filter(|target| **target != [0]) {
+            for (key, values) in &insert.rows {
+                let value =
+                    self.table.encode_value(key, None, insert.columns.iter().zip(values))?;
+                let query: Query = self.conflict_query(target, &self.row_of(key, &value)?);
+                plans.push(self.executor.plan(&query));
+            }
+        }
+        Ok(plans)
+    }
+
     /// The row that equals `excluded` in the inputs of `target`. The query also locks its absence.
     async fn conflicting_row(
-        &self,
+        &mut self,
         target: &[usize],
         excluded: &[Scalar],
     ) -> Outcome<Option<Row>, S> {
+        let query: Query = self.conflict_query(target, excluded);
+        let plan: Plan = self.locks.narrow(self.executor.plan(&query)).await?;
+        let mut rows: Vec<Row> = Vec::new();
+        self.executor.pipeline(query, plan, Some(self.txn), true).await?.fill(&mut rows).await?;
+        Ok(rows.pop())
+    }
+
+    fn conflict_query(&self, target: &[usize], excluded: &[Scalar]) -> Query {
         let equal = |place: &usize| {
             [
                 Step::Input(*place),
@@ -264,9 +338,7 @@ impl<S: Store> Writer<'_, S> {
             .flat_map(equal)
             .chain([Step::Apply(Function::And, target.len())])
             .collect();
-        let (query, mut rows) = (Query { filter: Some(filter), ..self.query.clone() }, Vec::new());
-        self.executor.pipeline(query, Some(self.txn), true).await?.fill(&mut rows).await?;
-        Ok(rows.pop())
+        Query { filter: Some(filter), ..self.query.clone() }
     }
 
     /// Updates a row. The key keeps its expiry.

@@ -36,6 +36,8 @@ pub(crate) struct Plan {
     pub(crate) keys: Vec<Bytes>,
     /// Ranges of the keys or of an index, without program and timestamp.
     pub(crate) ranges: Vec<Select>,
+    /// The id of a unique index, if each range is one value of all its columns.
+    pub(crate) unique_index: Option<u32>,
     /// True if the rows come in the order of the query, as far as an index can tell it.
     pub(crate) is_ordered: bool,
     /// True if a row can be found more than once.
@@ -280,12 +282,14 @@ impl Planner<'_> {
             lookup.select(&index.shape).ok()
         };
         let ranges: Vec<Select> = lookups.into_iter().map(select).collect::<Option<_>>()?;
-        Some(self.candidate(
+        let (merits, mut plan) = self.candidate(
             (equal_count, has_range),
             ranges,
             direction,
             ("index", index.name.clone()),
-        ))
+        );
+        plan.unique_index = (index.is_unique && equal_count == inputs.len()).then_some(index.id);
+        Some((merits, plan))
     }
 
     fn candidate(

@@ -346,7 +346,7 @@ impl Judge<'_> {
         match step {
             TxnRequest::Beat | TxnRequest::Rollback => self.admitted(),
             // A caller who cannot even read is told about the permission that the commit would need.
-            TxnRequest::Lock { key, mode: LockMode::Exclusive } => {
+            TxnRequest::Lock { key, mode: LockMode::Exclusive } if !Shape::is_claim(key) => {
                 self.lock(key).or_else(|_| self.key(Right::Write, key))
             }
             TxnRequest::Run(run) if run.is_update() => self.read_for_update(&run.key),
@@ -379,10 +379,15 @@ impl Judge<'_> {
         self.ensure(may, || format!("write and read access to {}", self.shown(key)))
     }
 
-    /// The claims of unique values lie outside of the prefix of their index, and hold nothing.
+    /// Claims lie outside of the prefix of their index or table, and hold nothing.
     fn lock(&self, key: &Key) -> Verdict {
-        let writes_there = || self.access.allows_some(self.login, Right::Write, key.keyspace);
-        if Shape::is_claim(key) && writes_there() { Ok(()) } else { self.key(Right::Read, key) }
+        if !Shape::is_claim(key) {
+            return self.key(Right::Read, key);
+        }
+        let may: bool = self.access.allows_some(self.login, Right::Write, key.keyspace)
+            || self.key(Right::Read, key).is_ok();
+        // The name of a claim would mean nothing to the user.
+        self.ensure(may, || "write access to the keys that it changes".into())
     }
 
     fn part(&self, Part { reads, writes, ranges }: &Part) -> Verdict {
