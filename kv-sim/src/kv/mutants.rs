@@ -3,6 +3,8 @@
 //! Mutants of the storage that are not here are found by its own tests.
 
 use kv_core::mutants::Mutant as Core;
+use kv_gate::mutants::Mutant as Gate;
+use kv_sql::mutants::Mutant as Sql;
 use kv_storage::mutants::Mutant as Storage;
 
 use crate::protocol::Mutant;
@@ -319,6 +321,18 @@ pub(super) const ALL: &[Mutant] = mutants! {
     Core::ReaperAwaitsAllExpiries: "locks/races", 0, "leases";
     Core::DroppedKeyOutlivesLease: "locks/races", 0, "leases";
     Core::UnreadableIsNull: "sql/races", 0, "writes";
+    Sql::WritersNotQueued: "sql/writers", 0, "sql-writers";
+    Sql::HolderNotRechecked: "sql/upserts", 0, "sql-upserts";
+    Sql::AbsenceNotClaimed: "sql/upserts", 0, "sql-upserts";
+    Sql::LookupOlderThanClaim: "sql/upserts", 0, "sql-upserts";
+    Sql::DroppedIndexTrusted: "sql/upserts", 0, "sql-upserts";
+    Sql::DeleteReportsExpired: "sql/deletes", 0, "sql-deletes";
+    Sql::LimitIgnoresExpiry: "sql/deletes", 0, "sql-deletes";
+    Core::EndIgnoresLastField: "sql/deletes", 0, "sql-deletes";
+    Gate::WatchIgnoresLength: "redis/expiry", 0, "redis-expiry";
+    Gate::CountAtLockTime: "redis/expiry", 0, "redis-expiry";
+    Gate::ScriptDeleteIgnoresExpiry: "redis/expiry", 0, "redis-expiry";
+    Gate::CopyKeepsExpiredField: "redis/expiry", 0, "redis-expiry";
     Core::OtherRulesServe: "index/forms", 0, "indexes";
     Core::UpdateClearsTtl: "features/calm", 0, "features";
     Core::UnknownCommitRetried: "features/calm", 0, "features";
@@ -395,6 +409,14 @@ mod tests {
     fn every_mutant_of_the_core_is_in_the_table() {
         for declared in super::Core::ALL {
             assert!(ALL.iter().any(|mutant| mutant.id == declared.id()), "{}", declared.id());
+        }
+    }
+
+    #[test]
+    fn every_mutant_of_redis_and_sql_is_in_the_table() {
+        let redis = super::Gate::ALL.iter().map(|declared| declared.id());
+        for id in redis.chain(super::Sql::ALL.iter().map(|declared| declared.id())) {
+            assert!(ALL.iter().any(|mutant| mutant.id == id), "{id}");
         }
     }
 

@@ -180,10 +180,12 @@ safety_seconds = -1
          \"write-skew\", \"long-fork\", \"causal-reverse\", \"phantom\", \"deadlock\", \"ordered\", \
          \"hot-keys\", \"sessions\", \"lists\", \"sets\", \"sorted-sets\", \"hashes\", \
          \"counters\", \"mixed-values\", \"expiry\", \"backup\", \"transfer\", \"index\", \"index-forms\", \
-         \"sql\", \"sql-transcripts\", \"access\", \"tenants\", \"tokens\", \
+         \"sql\", \"sql-transcripts\", \"sql-writers\", \"sql-upserts\", \"sql-deletes\", \
+         \"access\", \"tenants\", \"tokens\", \
          \"eventual\", \"eventual-mixed\", \"keyspaces\", \"overload\", \"admission\", \"redis\", \
          \"redis-crowds\", \"redis-queue\", \"redis-commands\", \"redis-topics\", \
-         \"redis-caches\", \"redis-sharing\", \"redis-failover\", \"redis-transcripts\", \"feed\", \
+         \"redis-caches\", \"redis-sharing\", \"redis-failover\", \"redis-transcripts\", \
+         \"redis-expiry\", \"feed\", \
          \"locks\", \"features\", \"steps\", \"invalid-calls\", \"status\", \
          \"bulk\", \"eventual-bulk\", \"client-library\", \"large-strings\", \"key-counts\", \
          \"batched-reads\", \"zones\", \"recovery\", \"etcd\", \"etcd-bursts\", not \"queue\"",

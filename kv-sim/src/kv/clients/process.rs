@@ -145,6 +145,7 @@ impl Setup {
             uncounted: None,
             frontend: None,
             was_refused: false,
+            deadlock_count: 0,
         });
         let program: F = program(Store::new(process.clone()));
         process.with(|process| process.runner.spawn(program));
@@ -207,6 +208,8 @@ pub(crate) struct Process {
     pub(super) uncounted: Option<u64>,
     pub(crate) frontend: Option<Frontend>,
     was_refused: bool,
+    /// The calls that were aborted as the victim of a deadlock, including those that a library has retried.
+    pub(crate) deadlock_count: u64,
 }
 
 impl Process {

@@ -51,6 +51,12 @@ pub(crate) enum Proof {
     Deadlock,
     Episode,
     Undelete,
+    Delete,
+    DeleteInMulti,
+    DeleteInScript,
+    Flush,
+    Upsert,
+    DroppedIndex,
 }
 
 #[derive(Debug, Default)]

@@ -21,7 +21,7 @@ use kv_core::client::{Call, CallError, TxnHandle};
 use kv_core::id::Timestamp;
 use kv_core::op::{Value, WriteOp};
 use kv_core::time::Instant;
-use kv_core::txn::Age;
+use kv_core::txn::{AbortReason, Age};
 use kv_core::wire::{ClientReply, ClientRequest};
 use kv_task::{CallResult, Host as _, Shared, Store as _, answer, race};
 
@@ -196,6 +196,8 @@ impl OpenCall<'_> {
                     process.log.end(&mut process.out, id, completion, &format_args!("{error}"));
                 }
             }
+            let is_victim = matches!(result, Err(CallError::Aborted(AbortReason::Deadlock { .. })));
+            process.deadlock_count += u64::from(is_victim);
             process.on_completion(start, completion);
         });
     }

@@ -44,7 +44,7 @@ use crate::kv::clients::workload::Workload;
 use crate::scenario::Scenario;
 
 /// All workloads, the default first.
-pub(super) const ALL: [&dyn Workload; 59] = [
+pub(super) const ALL: [&dyn Workload; 63] = [
     &single::REGISTER,
     &single::KV,
     &bank::Bank,
@@ -71,6 +71,9 @@ pub(super) const ALL: [&dyn Workload; 59] = [
     &index::Forms,
     &sql::Sql,
     &sql::Transcripts,
+    &sql::Writers,
+    &sql::Upserts,
+    &sql::Deletes,
     &access::Access,
     &access::Tenants,
     &access::Tokens,
@@ -88,6 +91,7 @@ pub(super) const ALL: [&dyn Workload; 59] = [
     &redis::Sharing,
     &redis::Failover,
     &redis::Transcripts,
+    &redis::Expiry,
     &feed::Feeds,
     &locks::Locks,
     &features::Features,

@@ -1,6 +1,7 @@
 //! Clients of Redis: kinds `redis` and `redis-crowds` ([`appends`]), `redis-queue` ([`queue`]), `redis-commands`
 //! ([`commands`]), `redis-topics` ([`topics`]), `redis-caches` ([`caches`]) and `redis-sharing` ([`sharing`]).
 //! `redis-failover` ([`failover`]) uses Sentinel discovery, and `redis-transcripts` replays [`transcripts`].
+//! `redis-expiry` ([`expiry`]) deletes and copies values while they expire.
 //!
 //! Each client process is a [`Gate`](kv_gate::Gate), as `kv-node` runs one, with a [`Program`] that writes requests to
 //! it in RESP and reads its replies. In the last six kinds the gate crashes and pauses with a node, and most
@@ -10,6 +11,7 @@ mod appends;
 mod caches;
 mod commands;
 mod connections;
+mod expiry;
 mod failover;
 mod frontend;
 mod latencies;
@@ -26,6 +28,7 @@ use kv_gate::Reply;
 pub(super) use appends::Appends;
 pub(super) use caches::Caches;
 pub(super) use commands::Commands;
+pub(super) use expiry::Expiry;
 pub(super) use failover::Failover;
 pub(super) use frontend::{Program, spawn};
 pub(super) use port::Port;

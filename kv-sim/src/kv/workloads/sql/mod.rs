@@ -4,9 +4,14 @@
 //! are inserted, deleted and expire. Each query is compared with the [`model`] over plain reads at its timestamp.
 //! Two more tables have a primary key, and their [`writes`] are compared with a model too.
 
+mod deletes;
 mod model;
 mod transcripts;
+mod upserts;
+mod writers;
 mod writes;
+
+use std::time::Duration;
 
 use kv_core::client::Call;
 use kv_core::id::KeyspaceId;
@@ -23,8 +28,11 @@ use crate::kv::clients::client::Share;
 use crate::kv::clients::process::Setup;
 use crate::kv::clients::workload::{History, Workload, crashing};
 use crate::scenario::{Scenario, WorkloadKind};
+pub(super) use deletes::Deletes;
 use model::{Question, TABLES, Table};
 pub(super) use transcripts::Transcripts;
+pub(super) use upserts::Upserts;
+pub(super) use writers::Writers;
 
 /// The amount of each account at the beginning.
 const BALANCE: i64 = 100;
@@ -71,6 +79,15 @@ impl Workload for Sql {
 /// Clients of earlier releases cannot use tables with a primary key.
 fn has_keyed_tables(scenario: &Scenario) -> bool {
     scenario.earlier_release.is_none()
+}
+
+/// Runs statements that may be repeated until they have all succeeded, or the liveness phase begins.
+async fn set_up(store: &Store, sql: &mut Session<Store>, statements: &[String]) {
+    for statement in statements {
+        while !store.is_final() && sql.query(statement, &[]).await.is_err() {
+            store.sleep(Duration::from_millis(100)).await;
+        }
+    }
 }
 
 /// The work of a client. The last one makes the tables and indexes.
