@@ -54,11 +54,17 @@ fn commands_of_a_client_that_has_left_run_unless_they_wait_for_a_leader() {
     let mut cluster = Cluster::builder(3).frontends().options(&["--leader-wait", "20"]).start();
     let mut staying = cluster.redis(0);
     assert_eq!(staying.say("RPUSH jobs a b c"), "3");
-    cluster.redis(0).send(&vec![["INCR", "sound"]; 200]);
-    drop(put(&cluster, "sound-put"));
-    wait::until("all that was sent", || {
-        (staying.say("MGET sound sound-put") == "200 1").then_some(())
+    // A leader transfer makes commands wait for a leader too, and then they rightly end. So one attempt must succeed.
+    let has_run = (0..4).any(|attempt| {
+        let (counter, key) = (format!("sound-{attempt}"), format!("put-{attempt}"));
+        cluster.redis(0).send(&vec![["INCR", &counter]; 200]);
+        drop(put(&cluster, &key));
+        (0..1_000).any(|_| {
+            std::thread::sleep(Duration::from_millis(10));
+            staying.say(&format!("MGET {counter} {key}")) == "200 1"
+        })
     });
+    assert!(has_run, "the commands of a client that has left did not run");
 
     lose_quorum(&mut cluster);
     let leaving: [Connection; 4] = [
