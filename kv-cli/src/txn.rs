@@ -309,7 +309,10 @@ pub(crate) fn run_file(
         Ok(committed) => committed,
         Err(error) => {
             session.flush_rollback();
-            return Err(refusal.unwrap_or(Failure::Client(error)));
+            // A mismatch counts only if its read was confirmed. Otherwise the error is that of a later step or attempt.
+            let is_mismatch =
+                matches!(error, ClientError::Call { call: CallError::NoTransaction, .. });
+            return Err(refusal.filter(|_| is_mismatch).unwrap_or(Failure::Client(error)));
         }
     };
     for ((_, step), answer) in steps.iter().zip(&answers) {

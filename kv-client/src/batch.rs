@@ -216,7 +216,13 @@ impl Conditional {
     }
 
     async fn run(&self, txn: &mut Transaction) -> Result<(bool, Vec<Option<Found>>), ClientError> {
-        let is_met = self.is_met(Self::run_all(txn, &self.locks()).await?);
+        let locks = self.locks();
+        // A prefetch locks exclusively, which would block other readers of a key that is only compared.
+        let keys: Option<Vec<Key>> = locks.iter().map(exclusively_locked_key).collect();
+        if let Some(keys) = keys.filter(|keys| keys.len() > 1) {
+            txn.call(TxnOp::Prefetch { keys }).await?;
+        }
+        let is_met = self.is_met(Self::run_all(txn, &locks).await?);
         let found = Self::run_all(txn, self.branch(is_met)).await?;
         Ok((is_met, found))
     }
@@ -237,6 +243,11 @@ impl Conditional {
     }
 }
 
+fn exclusively_locked_key(op: &Action) -> Option<Key> {
+    let TxnOp::GetForUpdate { key } = op.step()? else { return None };
+    Some(key.clone())
+}
+
 /// The key that an operation writes.
 fn written_key(op: &Action) -> Option<&Key> {
     match op.step()? {
@@ -249,8 +260,10 @@ fn written_key(op: &Action) -> Option<&Key> {
         | TxnOp::Scan { .. }
         | TxnOp::Select(_)
         | TxnOp::Lock { .. }
+        | TxnOp::Prefetch { .. }
         | TxnOp::IgnoreExpiry(_)
         | TxnOp::Commit
+        | TxnOp::Discard
         | TxnOp::Rollback => None,
     }
 }
@@ -350,7 +363,7 @@ impl Client {
         let Some(writes) = batch.writes.iter().map(Op::plain_write).collect() else {
             return Ok(self.txn(vec![], batch.writes, vec![]).await?.version);
         };
-        let call = Call::WriteBatch { age: transaction::age_now(), writes };
+        let call = Call::WriteBatch { age: kv_task::Handle::age(self), writes };
         self.call(call).await.map(answer::committed)
     }
 
@@ -390,7 +403,7 @@ impl Client {
         otherwise: Vec<Op>,
     ) -> Result<TxnResult, ClientError> {
         let plan = Conditional::new(compares, then, otherwise)?;
-        let mut attempts = transaction::Attempts::new(self.deadline(), u32::MAX);
+        let mut attempts = transaction::Attempts::new(self, u32::MAX);
         loop {
             let mut txn = self.attempt(&attempts).await?;
             let result = match plan.run(&mut txn).await {

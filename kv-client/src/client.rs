@@ -11,7 +11,7 @@ use kv_types::id::{Address, KeyspaceId, NodeId, Timestamp};
 use kv_types::observe::TraceParent;
 use kv_types::op::{Expect, Found, Key, Value, WriteOp};
 use kv_types::status::Status;
-use kv_types::txn::{Age, OutcomeId, TxnOutcome};
+use kv_types::txn::{OutcomeId, TxnOutcome};
 use kv_types::wire::{AdminReply, AdminRequest, Context, Levels, MapView, Priority};
 use tokio::sync::{OnceCell, Semaphore, mpsc, oneshot};
 
@@ -20,7 +20,6 @@ use crate::driver::{self, CasResult, Driver, Patience, Reply, Request};
 use crate::error::{ClientError, ConnectError};
 use crate::leases::guard::Guard;
 use crate::runtime;
-use crate::transaction::Transaction;
 
 /// Time limit of a call, unless [`Client::with_deadline`] sets another one: several elections.
 pub const DEADLINE_DEFAULT: Duration = Duration::from_secs(10);
@@ -314,12 +313,6 @@ impl Client {
         self.call(call).await.map(answer::joined)
     }
 
-    /// Begins a transaction with the given age.
-    pub(crate) async fn begin_aged(&self, age: Age) -> Result<Transaction, ClientError> {
-        let handle = self.ask(|reply| Request::Begin { age, reply }).await?;
-        Ok(Transaction::new(self.clone(), handle))
-    }
-
     /// Rolls back a transaction that its user has dropped.
     pub(crate) fn drop_transaction(&self, handle: TxnHandle) {
         // Without the task there is no transaction either.
@@ -388,13 +381,16 @@ fn confine(call: &mut Call, keyspace: KeyspaceId) {
         | Call::Txn { op: TxnOp::Scan { range, .. }, .. } => {
             *range = range.clone().within(keyspace)
         }
-        Call::GetMany(keys) => keys.iter_mut().for_each(|key| key.keyspace = keyspace),
+        Call::GetMany(keys) | Call::Txn { op: TxnOp::Prefetch { keys }, .. } => {
+            keys.iter_mut().for_each(|key| key.keyspace = keyspace)
+        }
         Call::WriteBatch { writes, .. } => {
             writes.iter_mut().for_each(|write| write.key.keyspace = keyspace)
         }
         Call::Txn {
             op:
-                TxnOp::Commit
+                TxnOp::Discard
+                | TxnOp::Commit
                 | TxnOp::Rollback
                 | TxnOp::Select(_)
                 | TxnOp::Lock { .. }

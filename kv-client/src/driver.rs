@@ -15,13 +15,13 @@ use std::time::Duration;
 use kv_router::RouterOutput;
 use kv_router::{
     Answer, Call, CallError, CallId, Router, RouterConfig, RouterInput, TxnHandle, TxnOp,
+    TxnOptions,
 };
 use kv_task::{answer, mismatch};
 use kv_types::id::{Address, Timestamp};
 use kv_types::op::{Found, WriteResult};
 use kv_types::tables::SerialMap;
 use kv_types::time::Instant;
-use kv_types::txn::Age;
 use kv_types::values::Output;
 use kv_types::wire::{Context, RequestFrame};
 use tokio::sync::{mpsc, oneshot};
@@ -103,8 +103,8 @@ pub(crate) enum Request {
     },
     /// Begin a transaction.
     Begin {
-        /// Age of the transaction.
-        age: Age,
+        /// Its options.
+        options: TxnOptions,
         /// Receiver of the handle.
         reply: oneshot::Sender<TxnHandle>,
     },
@@ -282,8 +282,8 @@ impl Driver {
                 self.router.stop_writing(now);
                 let _ = reply.send(());
             }
-            Request::Begin { age, reply } => {
-                let txn = self.router.begin(now, age);
+            Request::Begin { options, reply } => {
+                let txn = self.router.begin_with(now, options);
                 // Without a receiver the transaction has no user.
                 if reply.send(txn).is_err() {
                     self.roll_back(txn);

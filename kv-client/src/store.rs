@@ -1,9 +1,9 @@
 //! The client as the [`Store`] of features that also run in the simulator.
 
 use std::any::Any;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
-use kv_router::{Answer, Call, CallError, TxnHandle};
+use kv_router::{Answer, Call, CallError, TxnHandle, TxnOptions};
 use kv_task::{Handle, Store, StoreError, race};
 use kv_types::access::Caller;
 use kv_types::time::Instant;
@@ -56,7 +56,15 @@ impl Store for Client {
     }
 
     async fn begin(&self, age: Age) -> Result<TxnHandle, ClientError> {
-        self.ask(|reply| Request::Begin { age, reply }).await
+        self.begin_with(TxnOptions::new(age)).await
+    }
+
+    async fn begin_with(&self, options: TxnOptions) -> Result<TxnHandle, ClientError> {
+        self.ask(|reply| Request::Begin { options, reply }).await
+    }
+
+    fn unix_time(&self) -> Duration {
+        SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default()
     }
 
     fn abandon(&self, txn: TxnHandle) {
@@ -83,10 +91,6 @@ impl Handle for Client {
 
     fn quorum(&self) -> Option<u32> {
         self.quorum
-    }
-
-    fn age(&self) -> Age {
-        crate::transaction::age_now()
     }
 
     fn draw(&self) -> u64 {

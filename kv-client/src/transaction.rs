@@ -2,35 +2,24 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
-use kv_router::{Call, TxnHandle, TxnOp};
-use kv_task::answer;
+use kv_router::{Call, CallError, TxnHandle, TxnOp, TxnOptions};
+use kv_task::{Handle as _, Store as _, StoreError as _, answer};
 use kv_types::id::Timestamp;
 use kv_types::op::{Expect, Found, Key, Value};
-use kv_types::rng::Rng;
-use kv_types::txn::{Age, VERSION_BUFFERED};
-use tokio::time::Instant;
+use kv_types::txn::VERSION_BUFFERED;
 
 use crate::client::Client;
 use crate::driver::{CasResult, Reply};
 use crate::error::ClientError;
-use crate::{random, runtime};
-
-/// Longest time for all attempts together, even if the caller allows more: a year.
-const LIMIT_MAX: Duration = Duration::from_secs(365 * 24 * 60 * 60);
-/// The first pause before an aborted transaction is run again; doubled with each further one.
-const PAUSE_MIN: Duration = Duration::from_millis(5);
-/// The longest pause between two attempts.
-const PAUSE_MAX: Duration = Duration::from_millis(500);
 
 /// A transaction: reads and writes of any keys that take effect together, or not at all.
 ///
 /// Keys that the transaction reads stay locked until its end, so no other transaction changes them
 /// meanwhile. Writes are kept in the client until [`Transaction::commit`]; the transaction's own
 /// reads see them before. If a step fails, except with
-/// [`CallError::NoTransaction`](kv_router::CallError::NoTransaction), the transaction is over
+/// [`CallError::NoTransaction`], the transaction is over
 /// and nothing of it took effect. [`Client::transact`] repeats the transaction where that makes
 /// sense. A [typed operation](crate::values) that does not fit its value leaves the transaction open.
 ///
@@ -93,6 +82,42 @@ impl Transaction {
         key: impl Into<Bytes>,
     ) -> Result<Option<Found>, ClientError> {
         self.call(TxnOp::GetForUpdate { key: Key::new(key) }).await.map(answer::found)
+    }
+
+    /// Like [`Transaction::get_for_update`] for several keys, with one request per shard. Returns their values in the
+    /// order of `keys`. Transactions that lock all their keys with this call do not deadlock with each other.
+    ///
+    /// ```no_run
+    /// # async fn demo(client: kv_client::Client) -> Result<(), kv_client::ClientError> {
+    /// let is_claimed = client
+    ///     .transact(async |txn| {
+    ///         let seats = txn.get_many_for_update(["seat/14a", "seat/14b"]).await?;
+    ///         if seats.iter().any(Option::is_some) {
+    ///             return Ok(false);
+    ///         }
+    ///         txn.put("seat/14a", "ann").await?;
+    ///         txn.put("seat/14b", "bo").await?;
+    ///         Ok(true)
+    ///     })
+    ///     .await?;
+    /// # let _ = is_claimed;
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    /// [`ClientError`]. *Nothing was changed.*
+    pub async fn get_many_for_update(
+        &mut self,
+        keys: impl IntoIterator<Item = impl Into<Bytes>>,
+    ) -> Result<Vec<Option<Found>>, ClientError> {
+        let keys: Vec<Key> = keys.into_iter().map(Key::new).collect();
+        self.call(TxnOp::Prefetch { keys: keys.clone() }).await?;
+        let mut found = Vec::with_capacity(keys.len());
+        for key in keys {
+            found.push(self.get_for_update(key.bytes).await?);
+        }
+        Ok(found)
     }
 
     /// Sets `key` to `value` at the commit. No node is asked.
@@ -162,6 +187,19 @@ impl Transaction {
         self.call(TxnOp::Commit).await.map(answer::committed)
     }
 
+    /// Ends a transaction whose body has failed. Returns that error only if the reads that led to it were valid.
+    async fn discard(&mut self, error: ClientError) -> ClientError {
+        if self.is_over || self.is_aborted.load(Ordering::Relaxed) {
+            return error;
+        }
+        let result = self.call(TxnOp::Discard).await;
+        self.is_over = true;
+        // If a failed step has ended the transaction, the router has confirmed the reads.
+        let failure =
+            result.err().filter(|failure| failure.call_error() != Some(&CallError::NoTransaction));
+        failure.unwrap_or(error)
+    }
+
     /// Carries out a step.
     pub(crate) async fn call(&mut self, op: TxnOp) -> Reply {
         let reply = self.client.call(Call::Txn { txn: self.handle, op }).await;
@@ -186,7 +224,8 @@ impl Client {
     /// # Errors
     /// [`ClientError::Closed`].
     pub async fn begin(&self) -> Result<Transaction, ClientError> {
-        self.begin_aged(age_now()).await
+        let handle = self.begin_with(TxnOptions::new(self.age())).await?;
+        Ok(Transaction::new(self.clone(), handle))
     }
 
     /// Runs `body` in a transaction, commits it, and returns the result of `body`. An aborted
@@ -195,6 +234,10 @@ impl Client {
     ///
     /// `body` may run more than once, so its effects outside of the transaction must allow that. To
     /// leave without writing, let `body` return before its first write.
+    ///
+    /// Reads are validated when the attempt ends. During a leader change, `body` may therefore read an outdated value in
+    /// an attempt that is then aborted. Whatever this function returns, including an error of `body`, rests on valid
+    /// reads.
     ///
     /// ```no_run
     /// # async fn demo() -> Result<(), Box<dyn std::error::Error>> {
@@ -275,7 +318,7 @@ impl Client {
         &self,
         mut body: impl AsyncFnMut(&mut Transaction) -> Result<T, ClientError>,
     ) -> Result<(T, Option<Timestamp>), ClientError> {
-        let mut attempts = Attempts::new(self.deadline(), u32::MAX);
+        let mut attempts = Attempts::new(self, u32::MAX);
         loop {
             let mut txn = self.attempt(&attempts).await?;
             let result = match body(&mut txn).await {
@@ -291,72 +334,50 @@ impl Client {
     /// Begins the next attempt of a transaction, with the time that is left for all attempts as its
     /// limit.
     pub(crate) async fn attempt(&self, attempts: &Attempts) -> Result<Transaction, ClientError> {
-        self.with_deadline(attempts.left()).begin_aged(attempts.age).await
+        let client = self.with_deadline(attempts.schedule.time_left(self));
+        let mut options = attempts.schedule.options(self);
+        // The holder of a lock may act on what it reads, and a lost lock is reported without a commit.
+        options.defers_confirmation = !self.is_guarded();
+        let handle = client.begin_with(options).await?;
+        Ok(Transaction::new(client, handle))
     }
 }
 
 /// The attempts of one transaction.
 #[derive(Debug)]
 pub(crate) struct Attempts {
-    /// Age of the transaction, the same in all attempts.
-    age: Age,
-    ends_at: Instant,
-    pause: Duration,
+    schedule: kv_task::Attempts,
     /// Number of further attempts that are allowed.
     retries_left: u32,
-    rng: Rng,
 }
 
 impl Attempts {
-    /// The first attempt and `retries` more, all within `limit`.
-    pub(crate) fn new(limit: Duration, retries: u32) -> Self {
-        let age = age_now();
-        // Without randomness two clients that start at the same moment may collide again, and
-        // nothing worse.
-        let rng = Rng::fork(random::seed().unwrap_or(age.0), "transact");
-        let now = Instant::now();
-        let ends_at = now.checked_add(limit).unwrap_or_else(|| now + LIMIT_MAX);
-        Self { age, ends_at, pause: PAUSE_MIN, retries_left: retries, rng }
-    }
-
-    /// The time that is left.
-    fn left(&self) -> Duration {
-        self.ends_at.saturating_duration_since(Instant::now())
+    /// The first attempt and `retries` more, all within the deadline of `client`.
+    pub(crate) fn new(client: &Client, retries: u32) -> Self {
+        Self { schedule: kv_task::Attempts::new(client, client.deadline()), retries_left: retries }
     }
 
     /// Ends an attempt. After an abort, pauses and returns none if there is time for another
     /// attempt.
     pub(crate) async fn settle<T>(
         &mut self,
-        txn: Transaction,
+        mut txn: Transaction,
         result: Result<T, ClientError>,
     ) -> Result<Option<T>, ClientError> {
-        let is_aborted = txn.is_aborted.load(Ordering::Relaxed);
+        let error = match result {
+            Ok(value) => return Ok(Some(value)),
+            Err(error) => txn.discard(error).await,
+        };
+        let may_retry = txn.is_aborted.load(Ordering::Relaxed) && !error.is_outcome_unknown();
+        let client = txn.client.clone();
         // Dropping the transaction rolls it back, so that its locks are free during the pause.
         drop(txn);
-        match result {
-            Err(error) if is_aborted && !error.is_outcome_unknown() => {
-                let pause = self.next_pause().ok_or(error)?;
-                runtime::sleep(pause).await;
-                Ok(None)
-            }
-            result => result.map(Some),
+        if !may_retry || self.retries_left == 0 || !self.schedule.pause(&client).await {
+            return Err(error);
         }
+        self.retries_left -= 1;
+        Ok(None)
     }
-
-    /// Pause before the next attempt; none if no further attempt is allowed or the time is up.
-    fn next_pause(&mut self) -> Option<Duration> {
-        self.retries_left = self.retries_left.checked_sub(1)?;
-        let pause = self.rng.duration(self.pause / 2, self.pause);
-        self.pause = (self.pause * 2).min(PAUSE_MAX);
-        (pause < self.left()).then_some(pause)
-    }
-}
-
-/// The age of a transaction that begins: milliseconds since 1970.
-pub(crate) fn age_now() -> Age {
-    let since = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
-    Age::from_unix_time(since)
 }
 
 /// A put of a transaction.
@@ -387,18 +408,6 @@ mod tests {
         assert_eq!(is_applied(&Expect::Absent), [false, true]);
         assert_eq!(decide(&Expect::Absent, Some(&found)).version, Some(Timestamp(7)));
         assert_eq!(decide(&Expect::Absent, None).version, Some(VERSION_BUFFERED));
-    }
-
-    #[test]
-    fn pauses_double_up_to_a_limit_and_end_with_the_time_or_the_retries() {
-        let mut attempts = Attempts::new(Duration::from_secs(3_600), 12);
-        for at in 0..12 {
-            let pause = attempts.next_pause().expect("there is time");
-            let longest = (PAUSE_MIN * (1 << at)).min(PAUSE_MAX);
-            assert!((longest / 2..=longest).contains(&pause), "{at}: {pause:?}");
-        }
-        assert_eq!(attempts.next_pause(), None);
-        assert_eq!(Attempts::new(Duration::ZERO, 1).next_pause(), None);
     }
 }
 

@@ -55,6 +55,8 @@ pub struct Service {
     pub p50_ms: Option<f64>,
     /// Their 99th percentile.
     pub p99_ms: Option<f64>,
+    /// Their maximum: the longest that any one client has waited for a success.
+    pub latency_max_ms: Option<f64>,
     /// The longest time in which clients were waiting and no operation succeeded.
     pub stall_ms: f64,
     /// When that stall began.
@@ -126,6 +128,7 @@ impl ServiceLog {
                 / period.end.saturating_sub(period.start).max(1) as f64,
             p50_ms: percentile(50),
             p99_ms: percentile(99),
+            latency_max_ms: percentile(100),
             stall_ms: stall as f64 / 1e6,
             stall_at_seconds: stall_at as f64 / 1e9,
             ok: successes.len() as u64,

@@ -44,6 +44,8 @@ impl Transaction {
         fn get(self: &mut Self, key: impl Into<Bytes>) -> Result<Option<Found>, ClientError>;
         fn get_for_update(self: &mut Self, key: impl Into<Bytes>)
             -> Result<Option<Found>, ClientError>;
+        fn get_many_for_update(self: &mut Self, keys: impl IntoIterator<Item = impl Into<Bytes>>)
+            -> Result<Vec<Option<Found>>, ClientError>;
         fn put(self: &mut Self, key: impl Into<Bytes>, value: impl Into<Bytes>)
             -> Result<(), ClientError>;
         fn delete(self: &mut Self, key: impl Into<Bytes>) -> Result<(), ClientError>;
@@ -155,7 +157,7 @@ impl Client {
         mut body: impl FnMut(&mut Transaction) -> Result<T, ClientError>,
     ) -> Result<(T, Option<Timestamp>), ClientError> {
         let runtime = &self.runtime;
-        let mut attempts = Attempts::new(self.client.deadline(), retries);
+        let mut attempts = Attempts::new(&self.client, retries);
         loop {
             let txn = runtime.block_on(self.client.attempt(&attempts))?;
             let mut txn = Transaction { txn, runtime: runtime.clone() };

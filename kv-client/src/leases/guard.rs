@@ -134,7 +134,7 @@ impl Guard {
         attempt: impl Fn(Transaction) -> F,
     ) -> Result<T, ClientError> {
         let guarded: Client = client.with_guard(self.lock.clone(), self.token);
-        let mut attempts = Attempts::new(client.deadline(), u32::MAX);
+        let mut attempts = Attempts::new(client, u32::MAX);
         loop {
             let (result, txn) = attempt(guarded.attempt(&attempts).await?).await;
             if let Some(result) = attempts.settle(txn, result).await? {

@@ -93,7 +93,7 @@ impl Async<'_> {
                 self.client.begin_read_only().await?.runner().steps(*compound).await
             }
             (Task::Several(compound), Scope::Alone) => {
-                let mut attempts = Attempts::new(self.client.deadline(), u32::MAX);
+                let mut attempts = Attempts::new(&self.client, u32::MAX);
                 loop {
                     let mut txn = self.client.attempt(&attempts).await?;
                     let result = match txn.runner().steps(Compound::clone(&compound)).await {

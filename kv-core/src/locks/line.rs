@@ -3,25 +3,31 @@
 use alloc::vec::Vec;
 
 use super::LockMode;
+use crate::time::Instant;
+use crate::txn::Age;
 
 /// Position of a claim among all claims that conflict with it: each waits for those before it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Place {
     /// Compared before the number, so that holders stand before all waiters.
     pub(super) rank: Rank,
+    /// For a queued claim, the time from which it counts and the age of its owner; zero for the others.
+    pub(super) since: Instant,
+    pub(super) age: Age,
     /// Number of the request. No two claims have the same.
     pub(super) number: u64,
 }
 
 impl Place {
     /// No claim stands before it.
-    pub(super) const FIRST: Self = Self { rank: Rank::Held, number: 0 };
+    pub(super) const FIRST: Self =
+        Self { rank: Rank::Held, since: Instant::ZERO, age: Age(0), number: 0 };
     /// No waiting claim stands before it, and all holders do.
-    pub(super) const FIRST_WAITING: Self = Self { rank: Rank::Ahead, number: 0 };
+    pub(super) const FIRST_WAITING: Self = Self { rank: Rank::Ahead, ..Self::FIRST };
 
     /// The place of the same claim once it is granted.
     pub(super) fn granted(self) -> Self {
-        Self { rank: Rank::Held, number: self.number }
+        Self { number: self.number, ..Self::FIRST }
     }
 }
 
@@ -32,7 +38,7 @@ pub(super) enum Rank {
     Held,
     /// It waits ahead of earlier requests, because one of them waits for its owner.
     Ahead,
-    /// It waits in the order of requests.
+    /// It waits behind the owners that began earlier.
     Queued,
 }
 
@@ -113,6 +119,24 @@ impl<O: Copy> Line<O> {
     /// The claims that wait.
     pub(super) fn waiters(&self) -> &[Claim<O>] {
         &self.0[self.count_before(Place::FIRST_WAITING)..]
+    }
+
+    /// All claims.
+    pub(super) fn claims(&self) -> &[Claim<O>] {
+        &self.0
+    }
+
+    /// The waiting claims that can be granted next. All others conflict with the first exclusive one.
+    pub(super) fn next_waiters(&self) -> impl Iterator<Item = &Claim<O>>
+    where
+        O: Eq,
+    {
+        let waiters = self.waiters();
+        let exclusive = waiters.iter().find(|claim| claim.mode == LockMode::Exclusive);
+        let is_next = move |claim: &&Claim<O>| {
+            exclusive.is_none_or(|first| claim.place < first.place || claim.owner == first.owner)
+        };
+        waiters.iter().filter(is_next)
     }
 
     fn count_before(&self, place: Place) -> usize {

@@ -7,9 +7,16 @@
 //!
 //! Each lock that is held or waited for is a *claim*, and each claim has a [`Place`]. There is one
 //! rule: **a claim is granted as soon as no claim before it conflicts with it**, and no write in
-//! flight touches it. Holders stand before all waiters, and waiters in the order of their requests,
-//! so readers cannot overtake a writer for ever. The wait-for graph follows from the same rule: an
-//! owner waits for the owners of the conflicting claims before its own.
+//! flight touches it. Holders stand before all waiters. The wait-for graph follows from the same rule:
+//! an owner waits for the owners of the conflicting claims before its own.
+//!
+//! Waiters stand in the order in which their owners began, not in that of their requests. An owner
+//! that already holds locks would otherwise wait behind newcomers, which then close the next
+//! deadlock. Nobody starves, because only a finite number of owners began earlier.
+//!
+//! But no owner overtakes one to which it could lose a deadlock, that is, one whose [`Age`] is no higher.
+//! Otherwise the victims of that waiter could return ahead of it for ever. The two orders differ
+//! for a client whose clock is wrong, or that does not tell when its transaction began.
 //!
 //! A granted claim moves to the holders. This unblocks no other claim, since all claims that
 //! conflict with it stand behind it. So when a claim is dropped, one pass over the claims that it
@@ -21,7 +28,7 @@
 //! its claim goes ahead of all queued claims, as in PostgreSQL's lock manager. The same holds for
 //! an upgrade from shared to exclusive: most queued claims wait for the owner anyway. Two owners
 //! that share a lock and both upgrade it still deadlock, and the graph shows it. No claim starves
-//! because of this rule: while one is queued for a key, no new owner gets to share the key.
+//! because of this rule: while one is queued for a key, no later owner gets to share the key.
 //!
 //! # Writes without a lock
 //!
@@ -49,11 +56,16 @@ use alloc::vec::Vec;
 use core::fmt::Debug;
 
 use crate::op::{Key, KeyRange};
+use crate::time::Instant;
+use crate::txn::Age;
 pub use kv_types::locks::{LockMode, Target};
 use line::{Claim, Line, Place, Rank};
 
-/// The most claims that may wait for one key, since each is compared with all before it.
-pub const WAITERS_PER_KEY_MAX: usize = 128;
+/// The most claims that may wait for one key. It is generous, because a rejected claim waits at its client, where
+/// deadlock detection cannot see it.
+pub const WAITERS_PER_KEY_MAX: usize = 1_024;
+/// The most waiters of one target that [`LockTable::next_blockers`] returns.
+const NEXT_BLOCKERS_MAX: usize = 8;
 /// The most claims on ranges, held or waiting, since every request is compared with all of them.
 pub const RANGES_MAX: usize = 1_024;
 
@@ -89,6 +101,8 @@ pub struct LockTable<O> {
     granted: Vec<(O, Target)>,
     /// The number of the next claim.
     next_number: u64,
+    /// The latest time at which the owner of a claim began.
+    latest: Instant,
 }
 
 impl<O> Default for LockTable<O> {
@@ -100,26 +114,49 @@ impl<O> Default for LockTable<O> {
             in_flight: BTreeMap::new(),
             granted: Vec::new(),
             next_number: 0,
+            latest: Instant::ZERO,
         }
     }
 }
 
 impl<O: Copy + Ord + Debug> LockTable<O> {
-    /// Asks for a lock. Nothing changes if the owner already holds it or waits for it.
+    /// Asks for a lock, at the end of its queue. Nothing changes if the owner already holds it or waits for it.
     pub fn acquire(&mut self, owner: O, target: Target, mode: LockMode) -> Acquire {
+        self.acquire_since(owner, target, mode, (self.latest, Age(u64::MAX)))
+    }
+
+    /// The same for an owner that began at `since`, and so goes before the waiters that began later and are younger.
+    pub fn acquire_since(
+        &mut self,
+        owner: O,
+        target: Target,
+        mode: LockMode,
+        (since, age): (Instant, Age),
+    ) -> Acquire {
         if self.holds(owner, &target, mode) {
             return Acquire::Granted;
         }
         if self.waits_at(owner, &target, mode) {
             return Acquire::Waiting;
         }
-        let rank = if self.goes_ahead(owner, &target, mode) { Rank::Ahead } else { Rank::Queued };
-        let claim = Claim { place: Place { rank, number: self.next_number }, owner, mode };
+        let number = self.next_number;
+        let place = if self.goes_ahead(owner, &target, mode) {
+            Place { number, ..Place::FIRST_WAITING }
+        } else {
+            let waiters = self.lines(&target).flat_map(Line::waiters);
+            let older =
+                waiters.filter(|other| other.place.age <= age && other.mode.conflicts_with(mode));
+            let mut since = older.map(|other| other.place.since).fold(since, Instant::max);
+            planted!(YoungestServedFirst, since = Instant::from_nanos(u64::MAX - age.0));
+            Place { rank: Rank::Queued, since, age, number }
+        };
+        let claim = Claim { place, owner, mode };
         let is_blocked = self.is_blocked(&target, &claim);
         if self.is_full(&target, is_blocked) {
             return Acquire::Full;
         }
         self.next_number += 1;
+        self.latest = self.latest.max(since);
         if is_blocked {
             self.insert(target, claim);
             return Acquire::Waiting;
@@ -255,6 +292,35 @@ impl<O: Copy + Ord + Debug> LockTable<O> {
             .flat_map(|(target, claim)| self.blockers(target, claim))
             .collect()
     }
+
+    /// Like [`LockTable::waits_of`], but only the holders and the first few waiters, because a queue of n waiters has
+    /// n²/2 edges. Every deadlock still shows as a cycle: blockers that can go on make room for the next ones, so an
+    /// owner that is stuck ends up with an edge to another one that is stuck.
+    pub fn next_blockers(&self, owner: O) -> BTreeSet<O> {
+        let mut blockers = BTreeSet::new();
+        for (target, claim) in self.claims_of(owner, Place::FIRST_WAITING) {
+            for line in self.lines(target) {
+                let (holders, waiters) = line.before(claim.place).split_at(line.holders().len());
+                let conflicts = |other: &&Claim<O>| other.conflicts_with(&claim);
+                let waiters = waiters.iter().filter(conflicts).take(NEXT_BLOCKERS_MAX);
+                let all = holders.iter().filter(conflicts).chain(waiters);
+                blockers.extend(all.map(|other| other.owner));
+            }
+        }
+        blockers
+    }
+
+    /// Returns false if certainly no claim waits for one of this owner. It is a quick test, so an owner with many
+    /// claims counts as waited for.
+    pub fn may_block_others(&self, owner: O) -> bool {
+        const CHECKED_MAX: usize = 16;
+        let Some(claims) = self.owners.get(&owner) else { return false };
+        let has_follower = |(place, target): (&Place, &Target)| {
+            let mut last_waiters = self.lines(target).filter_map(|line| line.waiters().last());
+            last_waiters.any(|waiter| waiter.place > *place)
+        };
+        claims.len() > CHECKED_MAX || claims.iter().any(has_follower)
+    }
 }
 
 /// The order of claims.
@@ -295,13 +361,20 @@ impl<O: Copy + Ord + Debug> LockTable<O> {
         if self.holds(owner, target, LockMode::Shared) {
             return true;
         }
-        self.lines(target)
-            .flat_map(Line::waiters)
-            .filter(|waiter| waiter.owner != owner && waiter.mode.conflicts_with(mode))
-            .any(|waiter| {
-                let target = &self.owners[&waiter.owner][&waiter.place];
-                self.blockers(target, *waiter).any(|blocker| blocker == owner)
-            })
+        self.lines(target).any(|line| {
+            let Some(first) = line.waiters().first() else { return false };
+            // The waiters of a line share their target, so the owner's claims in their way are looked up once.
+            let claims =
+                self.lines(&self.owners[&first.owner][&first.place]).flat_map(Line::claims);
+            let own: Vec<&Claim<O>> = claims.filter(|claim| claim.owner == owner).collect();
+            let waits_for_owner = |waiter: &Claim<O>| {
+                own.iter().any(|claim| claim.place < waiter.place && claim.conflicts_with(waiter))
+            };
+            line.waiters()
+                .iter()
+                .filter(|waiter| waiter.mode.conflicts_with(mode))
+                .any(waits_for_owner)
+        })
     }
 
     /// Returns whether the owner already waits for a lock on exactly this target that is at least
@@ -371,7 +444,7 @@ impl<O: Copy + Ord + Debug> LockTable<O> {
         let waiters: BTreeMap<Place, O> = freed
             .iter()
             .flat_map(|target| self.lines(target))
-            .flat_map(Line::waiters)
+            .flat_map(Line::next_waiters)
             .map(|claim| (claim.place, claim.owner))
             .collect();
         for (place, owner) in waiters {

@@ -279,6 +279,7 @@ impl Node {
         offer(gossip::deadline(&self.core), TimerReason::Gossip);
         offer(self.core.stamps.deadline(), TimerReason::Oracle);
         offer(self.transactions.tick_at, TimerReason::Transactions);
+        offer(self.deadlocks.deadline(), TimerReason::Transactions);
         offer(self.replica_reads.deadline(), TimerReason::SafeTime);
         offer(self.eventual.tick_at, TimerReason::Eventual);
         offer(self.blocking.tick_at, TimerReason::Meetings);

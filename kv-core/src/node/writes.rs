@@ -23,6 +23,8 @@ use super::shared::waiting::{AwaitingTimestamp, Hold, PendingWrite, ReplyTo, Wor
 use crate::id::{RequestId, ShardId, Timestamp};
 use crate::locks::{Acquire, LockMode, Target};
 use crate::op::{Key, WriteOp};
+use crate::time::Instant;
+use crate::txn::Age;
 use crate::values::Moment;
 use crate::wire::{ClientReply, Refusal};
 
@@ -79,7 +81,7 @@ fn lock_key(core: &mut Core, shard: ShardId, write: AwaitingTimestamp) {
     let Work::Write { op, .. } = &write.work else { return core.register_work(shard, write) };
     let (key, reply_to) = (op.key().clone(), write.reply_to);
     let Some(replica) = core.replicas.get_mut(&shard) else { return };
-    match replica.locking.admit_write(&key, write) {
+    match replica.locking.admit_write(core.now, &key, write) {
         WriteAdmission::Free(write) => core.register_work(shard, write),
         WriteAdmission::Waits(owner) => {
             core.recorder.block(core.now, reply_to, replica.locking.obstacle(owner));
@@ -163,7 +165,12 @@ pub(super) fn use_stamps(core: &mut Core, asked: &Asked, mut next: Timestamp) {
 
 impl Locking {
     /// Begins a write of one key, or keeps it if it has to wait for a lock.
-    fn admit_write(&mut self, key: &Key, mut write: AwaitingTimestamp) -> WriteAdmission {
+    fn admit_write(
+        &mut self,
+        now: Instant,
+        key: &Key,
+        mut write: AwaitingTimestamp,
+    ) -> WriteAdmission {
         let is_unnoted = planted!(LockOverInFlightPut) && self.table.is_free(key);
         if is_unnoted {
             return WriteAdmission::Free(write);
@@ -176,7 +183,9 @@ impl Locking {
         let number = self.last_write;
         write.hold = Hold::Write(number);
         let target = Target::Key(key.clone());
-        match self.table.acquire(Owner::Write(number), target, LockMode::Exclusive) {
+        // A write is never the victim of a deadlock, and wins none.
+        let rank = (now, Age(u64::MAX));
+        match self.table.acquire_since(Owner::Write(number), target, LockMode::Exclusive, rank) {
             Acquire::Granted => WriteAdmission::Free(write),
             Acquire::Waiting => {
                 self.writes.insert(number, write);

@@ -336,8 +336,7 @@ fn g_single_read_skew() {
          t2 put a 12
          t2 put b 18
          t2 commit -> waits
-         t1 get b -> waits
-         t1 -> 20
+         t1 get b -> 20
          t2 -> gives way
          t1 commit -> committed
          a -> 10
@@ -384,9 +383,8 @@ fn g2_anti_dependency_cycle() {
          t2 commit -> waits
          t3 scan -> waits
          t1 put d 40
-         t1 commit -> waits
+         t1 commit -> committed
          t3 -> gives way
-         t1 -> committed
          t2 -> committed
          c -> 30
          d -> 40",

@@ -3,6 +3,8 @@
 mod anomalies;
 mod batching;
 mod cluster;
+mod confirmation;
+mod contention;
 mod crash;
 mod damage;
 mod decay;

@@ -71,6 +71,13 @@ fn ended(cluster: &mut Cluster, calls: &[CallId]) -> Vec<bool> {
     calls.iter().map(|call| cluster.done.contains_key(call)).collect()
 }
 
+/// Gives all shards to one node, which then asks a waiting step to be repeated only at its next tick.
+fn gathered(mut cluster: Cluster) -> Cluster {
+    (1..=4).for_each(|shard| super::transactions::lead(&mut cluster, ShardId(shard), NodeId(1)));
+    cluster.replies.clear();
+    cluster
+}
+
 #[test]
 fn what_was_scanned_stays_as_it_is_until_the_transaction_has_ended() {
     let keys: Vec<Key> = (1..=4).flat_map(|shard| keys_in(ShardId(shard), "row", 3)).collect();
@@ -153,7 +160,7 @@ fn page_is_what_is_there_under_the_lock_and_ends_with_it() {
     let keys = keys_in(shard, "row", 6);
     let rows: Vec<Key> = [0, 2, 4].map(|at| keys[at].clone()).to_vec();
     for removes in [false, true] {
-        let mut cluster = holding(&rows);
+        let mut cluster = gathered(holding(&rows));
         let leader = cluster.leader(shard).expect("it is led");
         let txn = cluster.begin(1);
         cluster.lock(txn, &keys[1]).expect("it is free");
@@ -215,7 +222,7 @@ fn repetition_of_a_scan_is_the_same_wait() {
 fn scan_waits_for_a_put_on_its_way_and_for_a_lock_on_a_key() {
     let shard = ShardId(2);
     let keys = keys_in(shard, "row", 3);
-    let mut cluster = holding(&keys[..1]);
+    let mut cluster = gathered(holding(&keys[..1]));
     let leader = cluster.leader(shard).expect("it is led");
     let others: Vec<NodeId> = (1..=3).map(NodeId).filter(|id| *id != leader).collect();
     // The put is in the log of the leader, and nobody else takes it for a while.

@@ -109,6 +109,12 @@ pub(crate) struct Cluster {
     pub(crate) ahead: BTreeMap<NodeId, Duration>,
 }
 
+/// A request as tests look at it: a step of a transaction has one form, however long that has run.
+fn without_hints(request: &ClientRequest) -> ClientRequest {
+    let ClientRequest::TxnWith(step) = request.clone() else { return request.clone() };
+    wire::TxnStep { elapsed_micros: 0, defers_confirmation: false, ..*step }.into()
+}
+
 pub(crate) fn address(id: NodeId) -> Address {
     Address(id.to_string())
 }
@@ -539,7 +545,7 @@ impl Cluster {
         if self.hidden.contains(&id) {
             return;
         }
-        let body = request.body.clone();
+        let body = without_hints(&request.body);
         let asks = |cluster: &mut Self| cluster.take_request(id, to, request);
         self.with_crash(&Moment::Request(&body), asks);
     }
@@ -548,7 +554,7 @@ impl Cluster {
         if self.processes[&id].node.is_none() {
             return self.router.handle(self.now, RouterInput::Unreachable { to: to.clone() });
         }
-        self.requested.push(request.body.clone());
+        self.requested.push(without_hints(&request.body));
         self.last_handle += 1;
         let handle = RequestHandle(self.last_handle);
         self.requests.insert(handle, (to.clone(), request.correlation));

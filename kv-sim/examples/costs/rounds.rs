@@ -6,7 +6,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::Context as _;
-use kv_core::client::{Call, TxnOp};
+use kv_core::client::{Call, TxnOp, TxnOptions};
 use kv_core::level::Level;
 use kv_core::op::Key;
 use kv_core::txn::Age;
@@ -89,7 +89,10 @@ fn print_rounds(
 }
 
 fn read_and_write(cluster: &mut Cluster, pair: &[Key; 2]) -> anyhow::Result<()> {
-    let txn = cluster.router.begin(cluster.now, Age(1));
+    // As in `transact`.
+    let mut options = TxnOptions::new(Age(1));
+    options.defers_confirmation = true;
+    let txn = cluster.router.begin_with(cluster.now, options);
     let reads = pair.clone().map(|key| TxnOp::GetForUpdate { key });
     let writes = pair.clone().map(|key| TxnOp::Put { key, value: value() });
     let mut ops = reads.into_iter().chain(writes).chain([TxnOp::Commit]);

@@ -381,6 +381,15 @@ pub(super) const ALL: &[Mutant] = mutants! {
     Storage::SnapshotWithoutSessions: "zoo/snapshots", 0, "same-states";
     Storage::VersionCollectedUnderAReader: "zoo/transactions", 2, "strict-serializability";
     Storage::SecondSyncTrusted: "storage/failed-sync", 0, "false-damage";
+    Core::UnconfirmedWaitCounts: "txn/steps", 0, "steps";
+    Core::SearchStaysOnShard: "contention/native", 0, "goals";
+    Core::PollsWaitForTick: "contention/native-spread", 0, "goals";
+    Core::YoungestServedFirst: "contention/native", 0, "goals";
+    Core::RetryLosesElapsedTime: "contention/native", 0, "goals";
+    Core::ReadOnlyCommitUnconfirmed: "zoo/frozen-reads", 1, "strict-serializability";
+    Core::OneShardConfirmed: "zoo/frozen-reads", 12, "strict-serializability";
+    Core::ErrorUnconfirmed: "zoo/frozen-reads", 2, "strict-serializability";
+    Core::ConfirmationIgnoresGrant: "zoo/frozen-reads", 0, "strict-serializability";
 };
 
 /// Returns whether `id` names a mutant of kv-types or one in the table, which lists all those of the layers.

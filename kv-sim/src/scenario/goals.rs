@@ -12,17 +12,19 @@ enum Metric {
     Ratio,
     P50,
     P99,
+    Latency,
     Stall,
     Failed,
     Unknown,
 }
 
 impl Metric {
-    const ALL: [Self; 7] = [
+    const ALL: [Self; 8] = [
         Self::Throughput,
         Self::Ratio,
         Self::P50,
         Self::P99,
+        Self::Latency,
         Self::Stall,
         Self::Failed,
         Self::Unknown,
@@ -35,6 +37,7 @@ impl Metric {
             Self::Ratio => ("throughput_ratio_min", "throughput", " of the baseline"),
             Self::P50 => ("p50_max_ms", "p50", " ms"),
             Self::P99 => ("p99_max_ms", "p99", " ms"),
+            Self::Latency => ("latency_max_ms", "highest latency", " ms"),
             Self::Stall => ("stall_max_ms", "longest stall", " ms"),
             Self::Failed => ("failed_max", "failed operations", ""),
             Self::Unknown => ("unknown_max", "unknown outcomes", ""),
@@ -58,9 +61,10 @@ impl Metric {
                 Err("no operation succeeded in `goals.baseline`; choose a healthy period")
             }
             (_, None) => Err("no operation was in progress; widen the window or add load"),
-            (Self::P50 | Self::P99, _) if service.ok == 0 => Ok(f64::INFINITY),
+            (Self::P50 | Self::P99 | Self::Latency, _) if service.ok == 0 => Ok(f64::INFINITY),
             (Self::P50, Some((p50, _))) => Ok(p50),
             (Self::P99, Some((_, p99))) => Ok(p99),
+            (Self::Latency, _) => Ok(service.latency_max_ms.unwrap_or_default()),
             (Self::Stall, _) => Ok(service.stall_ms),
             (Self::Failed, _) => Ok(service.failed as f64),
             (Self::Unknown, _) => Ok(service.unknown as f64),
@@ -77,7 +81,7 @@ struct Window {
 
 impl Window {
     fn read(reader: &mut Reader<'_>, period: Option<Range<u64>>, has_baseline: bool) -> Self {
-        let keys: [&str; 7] = Metric::ALL.map(|metric| metric.labels().0);
+        let keys: [&str; 8] = Metric::ALL.map(|metric| metric.labels().0);
         if !reader.has("window") && !keys.iter().any(|key| reader.has(key)) {
             reader.fail_table(format_args!("sets no goal; add one of {}", keys.join(", ")));
         }

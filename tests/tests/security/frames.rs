@@ -17,7 +17,9 @@ use kv_core::op::{Direction, Expect, Key, KeyRange, PageLimit, Value, WriteOp};
 use kv_core::read::{Inspection, ReadTime};
 use kv_core::txn::{Age, LockMode, Part, TxnId, TxnWrite};
 use kv_core::values::{KeyOp, Op, Script};
-use kv_core::wire::{AdminRequest, ClientRequest as Request, ReadLevel, TxnRequest as Step};
+use kv_core::wire::{
+    AdminRequest, ClientRequest as Request, ReadLevel, TxnRequest as Step, TxnStep,
+};
 use kv_core::{codec, meeting};
 
 /// The requests about a key with the prefix `p/`. No shard takes them, so they change nothing.
@@ -50,6 +52,7 @@ pub(super) fn all(name: &'static str) -> Vec<(&'static str, Request)> {
     let mut steps: Vec<(&str, Step)> = vec![
         ("status", Step::Beat),
         ("status", Step::Rollback),
+        ("status", Step::Confirm),
         ("reads", Step::Lock { key: key(), mode: LockMode::Exclusive }),
         ("reads", Step::Run(run.into())),
         (
@@ -183,6 +186,19 @@ pub(super) fn all(name: &'static str) -> Vec<(&'static str, Request)> {
                 checked: 1,
             },
         ));
+        let with = TxnStep {
+            shard,
+            epoch,
+            txn,
+            age,
+            grant,
+            step: step.clone(),
+            until: None,
+            checked: 0,
+            elapsed_micros: 1,
+            defers_confirmation: true,
+        };
+        all.push((kind, with.into()));
         all.push((kind, Request::Txn { shard, epoch, txn, age, grant, step }));
     }
     // The first byte is the number of the variant, and any variant can be made of zeros.

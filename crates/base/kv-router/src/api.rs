@@ -9,7 +9,7 @@ use core::time::Duration;
 use kv_types::id::{Address, RequestId};
 use kv_types::index::Select;
 use kv_types::op::{Key, KeyRange, PageLimit, Value};
-use kv_types::txn::{AbortReason, OutcomeId};
+use kv_types::txn::{AbortReason, Age, OutcomeId};
 use kv_types::values::Op;
 use kv_types::wire::{Refusal, ReplyFrame, RequestFrame};
 
@@ -54,6 +54,28 @@ impl kv_types::tables::Serial for CallId {
 /// A transaction of one router, numbered by it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct TxnHandle(pub u64);
+
+/// How an attempt of a transaction is ranked against others, and how it reads.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct TxnOptions {
+    /// The youngest transaction of a deadlock is aborted. All attempts have the age of the first one.
+    pub age: Age,
+    /// The time since the first attempt began. Of those who wait for a lock, the one that began first gets it.
+    pub elapsed: Duration,
+    /// Saves a round trip per read: leaders confirm their leadership once, when the transaction ends.
+    ///
+    /// NB: a read may then come from a deposed leader. It is valid only after [`TxnOp::Commit`] or [`TxnOp::Discard`]
+    /// has succeeded. The router itself confirms all reads before a step fails with a refusal.
+    pub defers_confirmation: bool,
+}
+
+impl TxnOptions {
+    /// A first attempt that confirms each read.
+    pub fn new(age: Age) -> Self {
+        Self { age, elapsed: Duration::ZERO, defers_confirmation: false }
+    }
+}
 
 /// A step of a transaction.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -116,6 +138,17 @@ pub enum TxnOp {
         /// The present time since 1970, by which lifetimes are stretched while the cluster's clock lags.
         wall: Duration,
     },
+    /// Locks keys exclusively and reads them, with one request per shard, so that later gets need none. As the first
+    /// step it deadlocks with no other such step, nor with [`TxnOp::Lock`]. Answered by [`Answer::Buffered`].
+    ///
+    /// It only saves time. A key that it cannot read, such as one with a TTL, is left to its get.
+    Prefetch {
+        /// The keys.
+        keys: Vec<Key>,
+    },
+    /// Like [`TxnOp::Rollback`], for a caller that acts on what it has read: it succeeds only if all reads were valid
+    /// together. Answered by [`Answer::RolledBack`].
+    Discard,
     /// While this is on, the transaction can commit after values that it reads have expired. Locks keep such values
     /// from changing in any other way, so this suits work whose effect is the same whether they expire before or after
     /// it, such as deleting them. Answered by [`Answer::Expiry`] with the earliest expiry that was ignored.

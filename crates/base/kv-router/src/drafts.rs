@@ -1,8 +1,8 @@
 //! The [drafts](Draft) of a transaction, and the order in which it locks the keys that it names.
 //!
 //! A transaction that has begun with [`TxnOp::Lock`](crate::TxnOp::Lock) drafts every key. Any other one drafts only
-//! the keys whose updates have become too many to send again with each step. Those were read under a confirmation and
-//! have been locked since, so its results never are those of a deposed leader.
+//! the keys whose updates have become too many to send again with each step. Those were read earlier and have been
+//! locked since, so their drafts need no confirmation of their own.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
@@ -10,7 +10,7 @@ use core::time::Duration;
 
 use kv_types::id::{ShardId, Timestamp};
 use kv_types::level::FormatLevel;
-use kv_types::op::Key;
+use kv_types::op::{Found, Key};
 use kv_types::read::{Fetch, Fetched, Need};
 use kv_types::tables::SortedMap;
 use kv_types::time::Instant;
@@ -41,8 +41,6 @@ pub(super) struct Drafts {
     /// The newest version of a draft.
     newest: Timestamp,
     pub(super) plan: Option<Plan>,
-    /// True once the leaders have been asked to confirm the drafts.
-    pub(super) is_confirming: bool,
 }
 
 /// The progress of a step that locks keys.
@@ -60,6 +58,8 @@ pub(super) struct Plan {
     pub(super) busy: Option<ShardId>,
     /// False if the transaction has locks already, which it cannot give back.
     pub(super) is_first: bool,
+    /// In a prefetch, the strings and missing keys that were read. Otherwise the keys become drafts.
+    pub(super) prefetched: Option<Vec<(Key, Option<Found>)>>,
 }
 
 impl Plan {

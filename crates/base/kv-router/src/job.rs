@@ -12,7 +12,7 @@ use kv_types::index::Select;
 use kv_types::time::Instant;
 use kv_types::txn::{AbortReason, TxnId};
 use kv_types::values::ValueError;
-use kv_types::wire::{ClientRequest, Refusal, TxnRequest};
+use kv_types::wire::{ClientRequest, Refusal, TxnRequest, TxnStep};
 
 use super::call::{Attempt, Kind, Target};
 use super::homes::Trip;
@@ -106,6 +106,8 @@ pub(super) struct Job {
     /// The time at which the job is given up. The router's own jobs live as long as some job needs
     /// them.
     pub(super) deadline: Instant,
+    /// For a call of the user, the time at which it was made.
+    pub(super) called_at: Instant,
     pub(super) stage: Stage,
     pub(super) passage: Passage,
     /// True if the last attempt timed out or was refused for overload, so that the next needs the budget.
@@ -169,6 +171,7 @@ impl Job {
             caller: Caller::Nobody,
             denial: None,
             deadline,
+            called_at: Instant::ZERO,
             stage: Stage::Parked,
             passage: Passage::Before,
             met_load: false,
@@ -247,7 +250,12 @@ impl Job {
 
     /// The request of the next attempt, in a session that has `seen` this; none while the map
     /// lacks the shard.
-    pub(super) fn body(&self, map: Option<&ClusterMap>, seen: &Seen) -> Option<ClientRequest> {
+    pub(super) fn body(
+        &self,
+        now: Instant,
+        map: Option<&ClusterMap>,
+        seen: &Seen,
+    ) -> Option<ClientRequest> {
         let (target, _) = self.route();
         let (shard, epoch) = match target.shard(map.map_or(1, ClusterMap::shard_count)) {
             Some(shard) => (shard, map?.entry(shard)?.epoch),
@@ -273,30 +281,23 @@ impl Job {
             Goal::OpenSession { nonce } => ClientRequest::OpenSession { nonce: *nonce },
             Goal::CloseGap { .. } | Goal::Moment(_) => ClientRequest::Timestamp,
             Goal::Step(step) => {
-                let (txn, age, grant) = (step.txn, step.age, step.grant);
-                let checked: u64 = step.checked;
-                match (step.request.clone(), step.until) {
-                    (step, until) if checked > 0 => ClientRequest::TxnChecked {
-                        shard,
-                        epoch,
-                        txn,
-                        age,
-                        grant,
-                        step: step.into(),
-                        until,
-                        checked,
-                    },
-                    (step, None) => ClientRequest::Txn { shard, epoch, txn, age, grant, step },
-                    (step, Some(until)) => ClientRequest::TxnUntil {
-                        shard,
-                        epoch,
-                        txn,
-                        age,
-                        grant,
-                        step: step.into(),
-                        until,
-                    },
+                let Step { txn, age, grant, until, checked, defers_confirmation, .. } = *step;
+                let elapsed = now.saturating_since(step.began_at);
+                let elapsed_micros = u64::try_from(elapsed.as_micros()).unwrap_or(u64::MAX);
+                let step = step.request.clone();
+                TxnStep {
+                    shard,
+                    epoch,
+                    txn,
+                    age,
+                    grant,
+                    step,
+                    until,
+                    checked,
+                    elapsed_micros,
+                    defers_confirmation,
                 }
+                .into()
             }
             Goal::Watch(_) => return None,
         })
@@ -337,6 +338,7 @@ impl Job {
             | TxnRequest::Select(_)
             | TxnRequest::Scan { .. }
             | TxnRequest::Beat
+            | TxnRequest::Confirm
             | TxnRequest::Prepare { .. }
             | TxnRequest::Rollback => None,
         };

@@ -70,7 +70,9 @@ mod seen;
 mod throttle;
 mod transaction;
 
-pub use api::{CallError, CallId, RouterConfig, RouterInput, RouterOutput, TxnHandle, TxnOp};
+pub use api::{
+    CallError, CallId, RouterConfig, RouterInput, RouterOutput, TxnHandle, TxnOp, TxnOptions,
+};
 pub use call::{Answer, Call, Freshness, Freshness as Level};
 pub use endpoint::{InvalidEndpoint, parse_endpoints};
 pub use ids::{UNKNOWN_AGE_MAX, UNKNOWN_MAX};

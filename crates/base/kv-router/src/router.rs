@@ -3,6 +3,7 @@
 mod batch;
 mod callers;
 mod commit;
+mod confirming;
 mod drafting;
 mod eventual;
 mod expiry;
@@ -76,6 +77,8 @@ pub struct Router {
     /// The puts with new values under the unique indexes of that schema, by the id of the index.
     streaks: SortedMap<u32, predicting::Streak>,
     ids: Ids,
+    /// The timestamp of the last session, and the time at which it came: the router's only wall clock.
+    clock: (Timestamp, Instant),
     jobs: SerialMap<CallId, Box<Job>>,
     /// The router's own ones among the jobs.
     own: BTreeSet<CallId>,
@@ -125,6 +128,7 @@ impl Router {
             schema: Arc::default(),
             streaks: SortedMap::new(),
             ids: Ids::default(),
+            clock: Default::default(),
             jobs: SerialMap::default(),
             own: BTreeSet::new(),
             throttles: SortedMap::new(),
@@ -552,7 +556,7 @@ impl Router {
         if let Some(subject) = job.subject() {
             return self.send_eventual(id, subject);
         }
-        let Some(body) = job.body(self.map.as_ref(), &self.seen) else {
+        let Some(body) = job.body(self.now, self.map.as_ref(), &self.seen) else {
             return self.pause(id);
         };
         // Half of the time stays for other nodes, in case that this one is silent for good.
@@ -759,6 +763,7 @@ impl Router {
     fn on_session(&mut self, id: CallId, session: SessionId) {
         self.remove_job(id);
         self.ids.open(session);
+        self.clock = (session.opened_ts, self.now);
         self.advance_parked();
     }
 

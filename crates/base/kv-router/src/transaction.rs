@@ -35,7 +35,7 @@ use kv_types::wire::{Refusal, TxnRequest};
 
 use super::drafts::Drafts;
 use super::scan::{AHEAD_BYTES_MAX, Merge, key_of_row, overlay, overlay_index};
-use super::{Answer, CallError, CallId, TxnHandle, TxnOp};
+use super::{Answer, CallError, CallId, TxnHandle, TxnOp, TxnOptions};
 
 /// The most updates of a key, and their bytes, that a step brings along. Beyond them the key is drafted.
 const EARLIER_MAX: usize = 8;
@@ -53,6 +53,10 @@ pub(super) struct Step {
     pub(super) txn: TxnId,
     /// The age of the transaction.
     pub(super) age: Age,
+    /// The time at which its first attempt began.
+    pub(super) began_at: Instant,
+    /// As in [`TxnOptions`].
+    pub(super) defers_confirmation: bool,
     /// The shard that does the step.
     pub(super) shard: ShardId,
     /// The grant that came with the first lock on the shard.
@@ -96,6 +100,8 @@ pub(super) enum Phase {
         /// All other shards of the transaction.
         participants: Vec<ShardId>,
     },
+    /// The transaction writes nothing, and its shards are asked to confirm its reads.
+    Confirming,
     /// The anchor was asked to commit, and is the only one that knows the outcome.
     Committing,
     /// The transaction was aborted between two calls of its user. The next call gets the reason.
@@ -165,6 +171,16 @@ pub(super) struct TxnScan {
 pub(super) struct Transaction {
     /// The age of the transaction.
     pub(super) age: Age,
+    /// The time at which its first attempt began.
+    pub(super) began_at: Instant,
+    /// As in [`TxnOptions`].
+    pub(super) defers_confirmation: bool,
+    /// The result of the waiting call, if the transaction ends without its writes once its reads are confirmed.
+    pub(super) withheld: Option<Result<Answer, CallError>>,
+    /// True if one of its leaders can confirm reads only by a logged commit.
+    pub(super) needs_log: bool,
+    /// True if it is an attempt of a batch.
+    pub(super) is_batch: bool,
     /// The name under which nodes know it.
     pub(super) id: Option<TxnId>,
     /// The phase.
@@ -231,9 +247,19 @@ pub(super) struct Transaction {
 
 impl Transaction {
     /// Creates a transaction that has done nothing.
-    pub(super) fn new(age: Age, watch: CallId, idle_until: Instant) -> Self {
+    pub(super) fn new(
+        options: TxnOptions,
+        now: Instant,
+        watch: CallId,
+        idle_until: Instant,
+    ) -> Self {
         Self {
-            age,
+            age: options.age,
+            began_at: now - options.elapsed,
+            defers_confirmation: options.defers_confirmation,
+            withheld: None,
+            needs_log: false,
+            is_batch: false,
             id: None,
             phase: Phase::Open,
             request: None,
@@ -300,7 +326,7 @@ impl Transaction {
                 select.check()?;
                 (&select.shape.prefix, None)
             }
-            TxnOp::Lock { keys, .. } => {
+            TxnOp::Lock { keys, .. } | TxnOp::Prefetch { keys } => {
                 let keys: BTreeSet<&Key> = keys.iter().collect();
                 check_total(
                     "bytes",
@@ -309,7 +335,9 @@ impl Transaction {
                 )?;
                 return check_total("operations", keys.len(), OPERATIONS_MAX);
             }
-            TxnOp::IgnoreExpiry(_) | TxnOp::Commit | TxnOp::Rollback => return Ok(()),
+            TxnOp::IgnoreExpiry(_) | TxnOp::Commit | TxnOp::Rollback | TxnOp::Discard => {
+                return Ok(());
+            }
         };
         check_size("key", key.bytes.len(), KEY_BYTES_MAX)?;
         check_size("value", value.map_or(0, Value::size), VALUE_BYTES_MAX)?;
@@ -329,8 +357,10 @@ impl Transaction {
             | TxnOp::Scan { .. }
             | TxnOp::Select(_)
             | TxnOp::Lock { .. }
+            | TxnOp::Prefetch { .. }
             | TxnOp::IgnoreExpiry(_)
             | TxnOp::Commit
+            | TxnOp::Discard
             | TxnOp::Rollback => Ok(()),
         }
     }
@@ -681,6 +711,11 @@ impl Transaction {
     /// The shard that decides: that of the first written key, else that of the first read key, else
     /// the lowest one that was scanned. None if nothing was done.
     pub(super) fn anchor(&self, shard_count: u32) -> Option<ShardId> {
+        if self.is_batch && self.has_writes() {
+            // A batch locks its anchor last. With the highest shard there, two shards are always locked in ascending
+            // order, as by `TxnOp::Lock`.
+            return self.writes.keys().map(|key| ring::shard_of(key, shard_count)).max();
+        }
         let key = self.first_written.as_ref().or(self.first_read.as_ref());
         let shard = key.map(|key| ring::shard_of(key, shard_count));
         shard.or_else(|| self.ranges.keys().next().copied())
@@ -721,7 +756,8 @@ impl Transaction {
 /// # Errors
 /// [`CallError::TxnTooLarge`] or [`CallError::Refused`], as a router would answer.
 pub fn check_operations<'a>(ops: impl IntoIterator<Item = &'a TxnOp>) -> Result<(), CallError> {
-    let mut txn = Transaction::new(Age(0), CallId(0), Instant::ZERO);
+    let mut txn =
+        Transaction::new(TxnOptions::new(Age(0)), Instant::ZERO, CallId(0), Instant::ZERO);
     ops.into_iter().try_for_each(|op| txn.add(op))
 }
 

@@ -55,6 +55,30 @@ accessors! {
     meeting(Answer::Meeting(reply)) -> meeting::Reply = *reply;
 }
 
+/// The result of [`KeyOp::Describe`](kv_types::values::KeyOp::Describe) for a key that exists.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Description {
+    /// The timestamp of its last change.
+    pub version: Timestamp,
+    /// The size of its value.
+    pub bytes: u64,
+    /// True for a hash in which a field has a TTL.
+    pub has_expiring_fields: bool,
+}
+
+/// Unwraps the result of `KeyOp::Describe`; none if the key does not exist.
+#[track_caller]
+pub fn description(output: &Output) -> Option<Description> {
+    let Output::Ints(numbers) = output else { mismatch() };
+    let [exists, version, bytes, has_expiring_fields, ..] = numbers[..] else { mismatch() };
+    (exists == 1).then_some(Description {
+        version: Timestamp(version.cast_unsigned()),
+        bytes: bytes.cast_unsigned(),
+        has_expiring_fields: has_expiring_fields == 1,
+    })
+}
+
 /// Unwraps the answer to [`TxnOp::Remove`](kv_router::TxnOp::Remove): the key has existed if the commit is before this
 /// millisecond.
 ///

@@ -20,12 +20,16 @@
 //! **What this leaves out:** cancelling a task, and threads. A task ends only by returning.
 
 pub mod answer;
+mod attempts;
 pub mod catalog;
 mod runner;
 mod shared;
 mod store;
+mod transaction;
 
 pub use answer::mismatch;
+pub use attempts::{Attempts, transact};
 pub use runner::{CallResult, Host, Runner, TaskId};
 pub use shared::{Shared, Tasks, join_all, race};
 pub use store::{Handle, Store, StoreError};
+pub use transaction::{MayAbort, Transaction};

@@ -30,6 +30,11 @@ pub trait Host: Send {
     /// Passes a request on to the driver, with the time for which its call still waits. It may be lost.
     fn send(&mut self, to: Address, request: RequestFrame, time_left: Option<Duration>);
 
+    /// The time since 1970, as for [`Store::unix_time`](crate::Store::unix_time).
+    fn unix_time(&mut self) -> Duration {
+        self.runner().now.saturating_since(Instant::ZERO)
+    }
+
     /// Sees the result of a call before its task is woken.
     fn on_done(&mut self, task: TaskId, result: &CallResult);
 }

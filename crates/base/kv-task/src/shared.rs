@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
-use kv_router::{Call, CallError, CallId, RouterOutput, TxnHandle, TxnOp};
+use kv_router::{Call, CallError, CallId, RouterOutput, TxnHandle, TxnOp, TxnOptions};
 use kv_types::time::Instant;
 use kv_types::txn::Age;
 
@@ -71,8 +71,19 @@ impl<H: Host> Store for Shared<H> {
     }
 
     fn begin(&self, age: Age) -> impl Future<Output = Result<TxnHandle, CallError>> {
+        self.begin_with(TxnOptions::new(age))
+    }
+
+    fn begin_with(
+        &self,
+        options: TxnOptions,
+    ) -> impl Future<Output = Result<TxnHandle, CallError>> {
         let now: Instant = self.now();
-        ready(Ok(self.with(|host| host.runner().router.begin(now, age))))
+        ready(Ok(self.with(|host| host.runner().router.begin_with(now, options))))
+    }
+
+    fn unix_time(&self) -> Duration {
+        self.with(H::unix_time)
     }
 
     fn abandon(&self, txn: TxnHandle) {

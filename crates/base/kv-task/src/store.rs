@@ -3,7 +3,7 @@
 use std::any::Any;
 use std::time::Duration;
 
-use kv_router::{Answer, Call, CallError, TxnHandle};
+use kv_router::{Answer, Call, CallError, TxnHandle, TxnOptions};
 use kv_types::time::Instant;
 use kv_types::txn::Age;
 use kv_types::values::{ErrorKind, ValueError};
@@ -21,7 +21,23 @@ pub trait Store: Clone + Send + Sync {
 
     /// Begins a transaction, which the caller must end by a [`Call::Txn`]. No node is asked. Of two
     /// transactions that wait for each other, the one with the higher `age` is aborted.
+    ///
+    /// Prefer [`transact`](crate::transact), which supplies the age, retries and cleans up.
     fn begin(&self, age: Age) -> impl Future<Output = Result<TxnHandle, Self::Error>> + Send;
+
+    /// The same with options. A store that keeps this default is correct, but slower under contention.
+    fn begin_with(
+        &self,
+        options: TxnOptions,
+    ) -> impl Future<Output = Result<TxnHandle, Self::Error>> + Send {
+        self.begin(options.age)
+    }
+
+    /// The time since 1970, which gives transactions their age. A store that wraps another one must forward this, or
+    /// its transactions count as older than those of all other clients.
+    fn unix_time(&self) -> Duration {
+        self.now().saturating_since(Instant::ZERO)
+    }
 
     /// Rolls a transaction back without waiting, so that a guard can do it when it is dropped.
     fn abandon(&self, txn: TxnHandle);
@@ -46,7 +62,9 @@ pub trait Handle: Store + 'static {
     fn quorum(&self) -> Option<u32>;
 
     /// The age of a transaction that begins now.
-    fn age(&self) -> Age;
+    fn age(&self) -> Age {
+        Age::from_unix_time(self.unix_time())
+    }
 
     /// A number that no other program is likely to draw.
     fn draw(&self) -> u64;

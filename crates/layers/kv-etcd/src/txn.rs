@@ -12,14 +12,12 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
-use kv_router::{Answer, Call, TxnHandle, TxnOp};
-use kv_task::{Store, answer, catalog, mismatch};
+use kv_router::{Answer, Call};
+use kv_task::{Attempts, MayAbort, Store, Transaction, answer, catalog, mismatch, transact};
 use kv_types::access::Right;
 use kv_types::id::Timestamp;
 use kv_types::op::{Key, Value, WriteOp, WriteResult};
 use kv_types::read::{Lookup, Lookups};
-use kv_types::time::Instant;
-use kv_types::txn::Age;
 use kv_types::values::{Done, Output};
 use kv_types::{planted, revision};
 
@@ -35,31 +33,15 @@ use crate::span::Span;
 use crate::status::{Result, Status};
 use crate::validate::{Op, Use, validate};
 
-/// For how long an aborted transaction is retried, and the pause before each retry.
+/// For how long an aborted transaction is retried.
 const RETRY_TIME: Duration = Duration::from_secs(7);
-const RETRY_PAUSE: Duration = Duration::from_millis(5);
 
 /// What a transaction has done, and its timestamp.
 type Outcome<'a> = (Vec<Step<'a>>, Timestamp);
 
-/// A transaction of the store, which is rolled back unless it gets to its commit.
-struct Open<'a, S: Store> {
-    store: &'a S,
-    txn: TxnHandle,
-    has_ended: bool,
-}
-
-impl<S: Store> Open<'_, S> {
-    async fn step(&self, op: TxnOp) -> Result<Answer> {
-        Ok(self.store.call(Call::Txn { txn: self.txn, op }).await?)
-    }
-}
-
-impl<S: Store> Drop for Open<'_, S> {
-    fn drop(&mut self) {
-        if !self.has_ended {
-            self.store.abandon(self.txn);
-        }
+impl MayAbort for Status {
+    fn is_aborted(&self) -> bool {
+        *self == Self::ABORTED
     }
 }
 
@@ -210,28 +192,23 @@ impl<S: Store + 'static> Session<S> {
         Ok((steps.collect(), moment.at))
     }
 
-    async fn retrying<'a, T, F: Future<Output = Result<T>>>(
-        &'a self,
-        attempt: impl Fn(Open<'a, S>) -> F,
+    async fn retrying<T, F: Future<Output = Result<T>>>(
+        &self,
+        attempt: impl Fn(Transaction<S>) -> F,
     ) -> Result<T> {
-        let began: Instant = self.store.now();
-        loop {
-            let txn: TxnHandle = self.store.begin(Age(began.as_nanos())).await?;
-            let result: Result<T> =
-                attempt(Open { store: &self.store, txn, has_ended: false }).await;
+        let body = |open| async {
+            let result = attempt(open).await;
             self.reserved.set(0);
-            if result.as_ref().err() != Some(&Status::ABORTED)
-                || self.store.now() >= began + RETRY_TIME
-            {
-                return result;
-            }
-            self.store.sleep(RETRY_PAUSE).await;
-        }
+            result
+        };
+        let (result, _) =
+            transact(&self.store, Attempts::new(&self.store, RETRY_TIME), body).await?;
+        Ok(result)
     }
 
     async fn attempt<'a>(
         &self,
-        open: Open<'_, S>,
+        open: Transaction<S>,
         txn: &'a TxnRequest,
         uses: &[(Use, Span)],
     ) -> Result<Outcome<'a>> {
@@ -244,12 +221,11 @@ impl<S: Store + 'static> Session<S> {
         }
         for (key, is_written) in locks {
             let key: Key = self.etcd.key(key);
-            let lock: TxnOp =
-                if is_written { TxnOp::GetForUpdate { key } } else { TxnOp::Get { key } };
-            self.reserved
-                .add(answer::found(open.step(lock).await?).map_or(0, |found| found.value.size()))?;
+            let found =
+                if is_written { open.get_for_update(key).await? } else { open.get(key).await? };
+            self.reserved.add(found.map_or(0, |found| found.value.size()))?;
         }
-        match self.plan(Source::Locked(open.txn), txn).await {
+        match self.plan(Source::Locked(open.handle()), txn).await {
             Ok((steps, puts)) if steps.iter().any(Step::writes) => {
                 let at: Timestamp = self.commit(open, &puts, &steps).await?;
                 return Ok((steps, at));
@@ -261,14 +237,14 @@ impl<S: Store + 'static> Session<S> {
         }
         // Without a commit there is neither a revision nor proof that the locks have held, so a snapshot decides.
         let at: Timestamp = catalog::timestamp(&self.store).await?;
-        drop(open);
+        open.roll_back();
         let (steps, _) = self.plan(Source::Snapshot(at), txn).await?;
         if steps.iter().any(Step::writes) { Err(Status::ABORTED) } else { Ok((steps, at)) }
     }
 
     async fn commit(
         &self,
-        mut open: Open<'_, S>,
+        open: Transaction<S>,
         puts: &[KeyValue],
         steps: &[Step<'_>],
     ) -> Result<Timestamp> {
@@ -278,24 +254,22 @@ impl<S: Store + 'static> Session<S> {
             if kv.lease != 0 {
                 leased.entry(kv.lease).or_default().push(key.clone());
             }
-            open.step(TxnOp::Put { key, value: Value::String(kv.header().encode(&kv.value)) })
-                .await?;
+            open.put(key, Value::String(kv.header().encode(&kv.value))).await?;
         }
         for step in steps {
             let Step::Delete(_, keys) = step else { continue };
             for key in keys {
-                open.step(TxnOp::Delete { key: self.etcd.key(key) }).await?;
+                open.delete(self.etcd.key(key)).await?;
             }
         }
         for (lease, keys) in leased {
-            if !self.leases().attach_all(open.txn, self.lease_id(lease), &keys).await? {
-                drop(open);
+            if !self.leases().attach_all(open.handle(), self.lease_id(lease), &keys).await? {
+                open.roll_back();
                 self.leases().recount(self.lease_id(lease), &keys).await?;
                 return Err(Status::ABORTED);
             }
         }
-        open.has_ended = true;
-        Ok(answer::committed(open.step(TxnOp::Commit).await?).unwrap_or_default())
+        Ok(open.commit().await?.unwrap_or_default())
     }
 
     async fn respond(&self, steps: &[Step<'_>], at: Timestamp) -> Result<TxnResponse> {

@@ -16,7 +16,7 @@ use std::mem;
 use std::time::Duration;
 
 use bytes::Bytes;
-use kv_router::{Answer, Call, CallError, TxnHandle, TxnOp};
+use kv_router::{Answer, Call, CallError, TxnHandle, TxnOp, TxnOptions};
 use kv_task::{CallResult, Store as _, answer, join_all};
 use kv_types::access::Right;
 use kv_types::id::{ShardId, Timestamp};
@@ -461,9 +461,16 @@ impl Cx {
         Ok(self.shared.call(Call::Txn { txn, op }).await.map(drop)?)
     }
 
+    /// The rank of an attempt that begins now, which is that of the command's first one.
+    pub(crate) fn txn_options(&self) -> TxnOptions {
+        let mut options = TxnOptions::new(self.age);
+        options.elapsed = self.shared.now().saturating_since(self.began_at);
+        options
+    }
+
     /// Begins a transaction that has no locks yet.
     pub(crate) async fn open(&mut self) -> Result<TxnHandle> {
-        let txn: TxnHandle = self.shared.begin(self.age).await?;
+        let txn: TxnHandle = self.shared.begin_with(self.txn_options()).await?;
         // As in Redis, a value that the transaction writes does not expire within it.
         self.shared.with(|state| state.runner.router.stop_time(txn));
         self.scope = Scope::Txn(txn);

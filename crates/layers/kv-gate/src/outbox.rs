@@ -71,7 +71,7 @@ async fn lock(cx: &Cx, keys: &BTreeSet<Key>) -> Result<TxnHandle> {
         Key { keyspace, bytes: format!("{{publish}}{}", &digest[..4]).into() }
     };
     let keys: Vec<Key> = keys.iter().map(name).collect();
-    let txn: TxnHandle = cx.shared.begin(cx.age).await?;
+    let txn: TxnHandle = cx.shared.begin_with(cx.txn_options()).await?;
     let call: CallId =
         cx.shared.with(|state| start(state, txn, TxnOp::Lock { keys, wall: state.unix_time }));
     cx.shared.until(|state| state.runner.take(call)).await?;

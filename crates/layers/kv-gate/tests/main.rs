@@ -263,7 +263,7 @@ fn an_error_leaves_only_when_the_leader_has_confirmed_its_rows() {
         .store("fetch x y", fetched(&["1", "2"]));
     world
         .gets(a, "")
-        .store("try x [Key(Kind)]", tried(Output::None))
+        .store("Confirm", ClientReply::Txn(TxnReply::Alive))
         .store("Rollback", ROLLED_BACK);
     assert!(world.take(a).starts_with("-WRONGTYPE"));
 }

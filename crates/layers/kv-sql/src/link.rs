@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use kv_router::{Answer, Call, TxnHandle, TxnOp};
+use kv_router::{Answer, Call, TxnHandle, TxnOp, TxnOptions};
 use kv_task::{Store, answer};
 use kv_types::id::{KeyspaceId, Timestamp};
 use kv_types::op::{Key, KeyRange, PageLimit};
@@ -42,6 +42,14 @@ impl<S: Store> Store for Link<S> {
         self.store.begin(age).await.map_err(Error::Store)
     }
 
+    async fn begin_with(&self, options: TxnOptions) -> Outcome<TxnHandle, S> {
+        self.store.begin_with(options).await.map_err(Error::Store)
+    }
+
+    fn unix_time(&self) -> Duration {
+        self.store.unix_time()
+    }
+
     fn abandon(&self, txn: TxnHandle) {
         self.store.abandon(txn);
     }
@@ -74,35 +82,28 @@ impl<S: Store> Link<S> {
 #[derive(Debug)]
 pub(crate) struct Transaction<S: Store> {
     pub(crate) link: Link<S>,
-    pub(crate) handle: TxnHandle,
+    pub(crate) attempt: kv_task::Transaction<Link<S>>,
     pub(crate) written: WriteSet,
     has_drafts: AtomicBool,
-    has_ended: bool,
 }
 
 impl<S: Store> Transaction<S> {
-    pub(crate) async fn begin(
-        link: &Link<S>,
-        since: Timestamp,
-        memory: &Memory,
-    ) -> Outcome<Self, S> {
-        let age = Age::from_unix_time(Duration::from_millis(since.millis()));
-        Ok(Self::new(link, link.begin(age).await?, memory))
+    /// Takes over a transaction that a client drives, and so sees the result of each statement before the commit.
+    pub(crate) fn interactive(link: &Link<S>, handle: TxnHandle, memory: &Memory) -> Self {
+        Self::new(link, kv_task::Transaction::new(link.clone(), handle), memory)
     }
 
-    pub(crate) fn new(link: &Link<S>, handle: TxnHandle, memory: &Memory) -> Self {
+    pub(crate) fn new(
+        link: &Link<S>,
+        attempt: kv_task::Transaction<Link<S>>,
+        memory: &Memory,
+    ) -> Self {
         Self {
             link: link.clone(),
-            handle,
+            attempt,
             written: WriteSet::new(memory),
             has_drafts: false.into(),
-            has_ended: false,
         }
-    }
-
-    /// Leaves the transaction open, for its owner to end.
-    pub(crate) fn detach(mut self) {
-        self.has_ended = true;
     }
 
     /// Locks and fetches keys with one request per shard. Operations on them then run on the router's drafts.
@@ -125,27 +126,22 @@ impl<S: Store> Transaction<S> {
     }
 
     pub(crate) async fn step(&self, op: TxnOp) -> Outcome<Answer, S> {
-        self.link.call(Call::Txn { txn: self.handle, op }).await
+        self.attempt.step(op).await
     }
 
     /// Runs operations on a key, and returns the last result.
     pub(crate) async fn run(&self, key: &Bytes, ops: Vec<Op>) -> Outcome<Output, S> {
-        let op = TxnOp::Run { key: self.link.key(key), ops };
-        Ok(self.link.done(Call::Txn { txn: self.handle, op }).await??)
+        self.attempt.run(self.link.key(key), ops).await
     }
 
-    pub(crate) async fn commit(mut self) -> Outcome<Option<Timestamp>, S> {
-        kv_types::mark!(StatementWritten);
-        let result: Outcome<Answer, S> = self.step(TxnOp::Commit).await;
-        self.has_ended = !matches!(result, Err(Error::Interrupted));
-        result.map(answer::committed)
-    }
-}
-
-impl<S: Store> Drop for Transaction<S> {
-    fn drop(&mut self) {
-        if !self.has_ended {
-            self.link.abandon(self.handle);
+    /// Commits after a success. Otherwise it confirms the reads that have led to the error, and rolls back.
+    pub(crate) async fn finish<T>(
+        self,
+        result: Outcome<T, S>,
+    ) -> Outcome<(T, Option<Timestamp>), S> {
+        if result.is_ok() {
+            kv_types::mark!(StatementWritten);
         }
+        self.attempt.finish(result).await
     }
 }

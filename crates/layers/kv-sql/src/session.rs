@@ -5,11 +5,11 @@ use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use kv_router::{CallError, TxnHandle};
-use kv_task::{Store, StoreError as _};
+use kv_router::TxnHandle;
+use kv_task::{Attempts, MayAbort, Store, StoreError as _};
 use kv_types::id::{KeyspaceId, Timestamp};
 use kv_types::index::{Index, Scalar};
-use kv_types::time::Instant;
+use kv_types::txn::Age;
 use kv_types::values::ErrorKind;
 
 use crate::binder::{self, Context};
@@ -23,8 +23,6 @@ use crate::table::Table;
 
 /// The time for which a statement outside of a transaction runs again if it is aborted.
 const RETRY_TIME_MAX: Duration = Duration::from_secs(10);
-/// The pauses before that double from the one to the other.
-const PAUSES: (Duration, Duration) = (Duration::from_millis(5), Duration::from_millis(320));
 
 /// The things that sessions on one cluster share: the definitions of tables, and the memory for sorts and groups.
 #[derive(Clone, Debug)]
@@ -88,14 +86,14 @@ impl<S: Store> Session<S> {
     /// Runs further statements in a transaction of the caller, which must not have written any row yet.
     #[doc(hidden)]
     pub fn attach(&mut self, txn: TxnHandle) {
-        self.state = State::Open(Transaction::new(&self.link, txn, &self.engine.memory));
+        self.state = State::Open(Transaction::interactive(&self.link, txn, &self.engine.memory));
     }
 
     /// Ends the session without rolling back an [attached](Self::attach) transaction.
     #[doc(hidden)]
     pub fn detach(self) {
         if let State::Open(txn) = self.state {
-            txn.detach();
+            txn.attempt.detach();
         }
     }
 
@@ -161,7 +159,10 @@ impl<S: Store> Session<S> {
                 Ok(Rows::default())
             }
             (Command::Commit, _) => match std::mem::replace(&mut self.state, State::Idle) {
-                State::Open(txn) => Ok(Rows::default().committed_at(txn.commit().await?)),
+                State::Open(txn) => {
+                    let (rows, version) = txn.finish(Ok(Rows::default())).await?;
+                    Ok(rows.committed_at(version))
+                }
                 _ => refuse("the transaction failed earlier and was rolled back"),
             },
             (_, State::Failed) => refuse("the transaction has failed; end it with ROLLBACK"),
@@ -171,14 +172,8 @@ impl<S: Store> Session<S> {
             (Command::Begin, _) => {
                 // If this fails, a script that goes on must not write without its transaction.
                 self.state = State::Failed;
-                self.state = State::Open(
-                    Transaction::begin(
-                        &self.link,
-                        self.link.timestamp().await?,
-                        &self.engine.memory,
-                    )
-                    .await?,
-                );
+                let handle = self.link.begin(Age::from_unix_time(self.link.unix_time())).await?;
+                self.attach(handle);
                 Ok(Rows::default())
             }
             (Command::Define { .. }, State::Open(_)) => refuse(
@@ -211,8 +206,7 @@ impl<S: Store> Session<S> {
         access: &Access,
         parameters: &[Scalar],
     ) -> Outcome<Rows<S>, S> {
-        let began: Instant = self.link.now();
-        let (mut since, mut pause): (Option<Timestamp>, Duration) = (None, PAUSES.0);
+        let mut attempts = Attempts::new(&self.link, RETRY_TIME_MAX);
         loop {
             // An error, and a future that is dropped, leave this state behind.
             let open: Option<Transaction<S>> =
@@ -224,7 +218,7 @@ impl<S: Store> Session<S> {
                     }
                 };
             let result: Outcome<Rows<S>, S> =
-                self.attempt((statement, access, parameters), open.as_ref(), &mut since).await;
+                self.attempt((statement, access, parameters), open.as_ref(), &attempts).await;
             let is_outdated: bool =
                 result.as_ref().is_err_and(|error| error.kind() == Some(ErrorKind::NoIndex));
             if is_outdated {
@@ -238,27 +232,22 @@ impl<S: Store> Session<S> {
                 }
                 return result;
             }
-            let mut is_aborted: bool = result
-                .as_ref()
-                .is_err_and(|error| matches!(error.call_error(), Some(CallError::Aborted(_))));
+            let mut is_aborted: bool = result.as_ref().is_err_and(MayAbort::is_aborted);
             planted!(
                 UnknownCommitRetried,
                 is_aborted = result.as_ref().is_err_and(|e| e.may_pass())
             );
-            if !(is_aborted || is_outdated) || self.link.now() + pause > began + RETRY_TIME_MAX {
+            if !(is_aborted || is_outdated) || !attempts.pause(&self.link).await {
                 return result;
             }
-            self.link.sleep(pause).await;
-            pause = (2 * pause).min(PAUSES.1);
         }
     }
 
-    /// `since` is the time of the first attempt that wrote: a statement keeps its age, so it wins in the end.
     async fn attempt(
         &self,
         (statement, access, parameters): (&Statement, &Access, &[Scalar]),
         open: Option<&Transaction<S>>,
-        since: &mut Option<Timestamp>,
+        attempts: &Attempts,
     ) -> Outcome<Rows<S>, S> {
         let name = access.from().map(|from| &from.table);
         let cached: Option<Arc<Catalog>> = self.engine.catalogs().get(&self.link.keyspace).cloned();
@@ -297,16 +286,13 @@ impl<S: Store> Session<S> {
             (_, None, _) => executor.select(query, open).await,
             (_, Some(write), Some(txn)) => executor.write(query, write, txn).await,
             (_, Some(write), None) => {
-                let since: Timestamp = match *since {
-                    Some(since) => since,
-                    None => *since.insert(self.link.timestamp().await?),
-                };
-                let txn: Transaction<S> = Transaction::begin(&self.link, since, memory).await?;
+                let txn = Transaction::new(&self.link, attempts.begin(&self.link).await?, memory);
                 let rows: Outcome<Rows<S>, S> = executor.write(query, write, &txn).await;
                 if rows.is_err() && planted!(HalfStatementCommits) {
                     _ = txn.step(kv_router::TxnOp::Commit).await;
                 }
-                Ok(rows?.committed_at(txn.commit().await?))
+                let (rows, version) = txn.finish(rows).await?;
+                Ok(rows.committed_at(version))
             }
         }
     }

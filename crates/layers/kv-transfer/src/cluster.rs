@@ -1,23 +1,18 @@
 //! The calls of a transfer, in strict and eventual keyspaces alike.
 
 use std::sync::{Mutex, PoisonError};
-use std::time::Duration;
 use std::vec;
 
-use kv_router::{Answer, Call, CallError, TxnOp};
-use kv_task::{Handle, StoreError, answer, catalog, join_all, mismatch};
+use kv_router::{Answer, Call, CallError};
+use kv_task::{
+    Attempts, Handle, StoreError, Transaction, answer, catalog, join_all, mismatch, transact,
+};
 use kv_types::eventual::{Action, Reply, Subject};
 use kv_types::id::{KeyspaceId, Timestamp};
 use kv_types::index::SchemaView;
 use kv_types::op::{Direction, Key, KeyRange, PageLimit, Row};
-use kv_types::rng::Rng;
-use kv_types::txn::Age;
 use kv_types::values::{Op, Output};
 use kv_types::wire::Refusal;
-
-/// The first and the longest pause after an abort.
-const PAUSE_MIN: Duration = Duration::from_millis(5);
-const PAUSE_MAX: Duration = Duration::from_millis(500);
 
 /// The sizes of the steps of a transfer, each at least 1. The simulator makes them small, so that few keys cross all
 /// borders.
@@ -117,28 +112,13 @@ impl<S: Handle> Cluster<S> {
             }
             return Ok(());
         }
-        let store: &S = &self.store;
-        let (began, age, mut longest) = (store.now(), store.age(), PAUSE_MIN);
-        let left = || store.time_limit().saturating_sub(store.now().saturating_since(began));
-        loop {
-            let op = TxnOp::Run { key: key.clone(), ops: ops.clone() };
-            let Err(error) = commit(store.with_time_limit(left()), age, op).await else {
-                return Ok(());
-            };
-            let pause: Duration = Rng::fork(store.draw(), "pause").duration(longest / 2, longest);
-            if !matches!(error.call_error(), Some(CallError::Aborted(_))) || pause >= left() {
-                return Err(error);
-            }
-            store.sleep(pause).await;
-            longest = PAUSE_MAX.min(2 * longest);
-        }
+        let attempts = Attempts::new(&self.store, self.store.time_limit());
+        let update = |txn: Transaction<S>| {
+            let (key, ops) = (key.clone(), ops.clone());
+            async move { txn.run(key, ops).await }
+        };
+        transact(&self.store, attempts, update).await.map(drop)
     }
-}
-
-async fn commit<S: Handle>(store: S, age: Age, op: TxnOp) -> Result<(), S::Error> {
-    let txn = store.begin(age).await?;
-    store.call(Call::Txn { txn, op }).await.and_then(output).inspect_err(|_| store.abandon(txn))?;
-    store.call(Call::Txn { txn, op: TxnOp::Commit }).await.map(drop)
 }
 
 pub(crate) fn output<E: StoreError>(answer: Answer) -> Result<Output, E> {

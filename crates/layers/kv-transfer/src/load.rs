@@ -4,8 +4,8 @@ use std::mem;
 use std::time::Duration;
 
 use bytes::Bytes;
-use kv_router::{Answer, Call, TxnHandle, TxnOp};
-use kv_task::{Handle, StoreError as _, answer};
+use kv_router::{Answer, Call, TxnOp};
+use kv_task::{Attempts, Handle, StoreError as _, Transaction, answer, transact};
 use kv_types::op::{Key, Value};
 use kv_types::ring;
 use kv_types::values::{KeyOp, Op};
@@ -258,23 +258,25 @@ pub(crate) async fn commit<S: Handle>(
     fence: Option<&Fence>,
     ops: &[TxnOp],
 ) -> Result<bool, S::Error> {
-    let txn: TxnHandle = store.begin(store.age()).await?;
-    let call = |op: TxnOp| store.call(Call::Txn { txn, op });
-    if let Some(Fence { key, value }) = fence {
-        let found = answer::found(call(TxnOp::Get { key: key.clone() }).await?);
-        if found.is_none_or(|found| found.value != Value::String(value.clone())) {
-            return (store.abandon(txn), Ok(false)).1;
+    let write = |txn: Transaction<S>| async move {
+        if let Some(Fence { key, value }) = fence {
+            let found = txn.get(key.clone()).await?;
+            if found.is_none_or(|found| found.value != Value::String(value.clone())) {
+                return Ok(false);
+            }
         }
-    }
-    let typed = ops
-        .iter()
-        .filter_map(|op| if let TxnOp::Run { key, .. } = op { Some(key.clone()) } else { None });
-    // All expiries are times, so no lifetime has to be stretched.
-    call(TxnOp::Lock { keys: typed.collect(), wall: Duration::ZERO }).await?;
-    for op in ops {
-        if let answer @ Answer::Done(_) = call(op.clone()).await? {
-            output::<S::Error>(answer).inspect_err(|_| store.abandon(txn))?;
+        let typed = ops.iter().filter_map(|op| {
+            if let TxnOp::Run { key, .. } = op { Some(key.clone()) } else { None }
+        });
+        // All expiries are times, so no lifetime has to be stretched.
+        txn.step(TxnOp::Lock { keys: typed.collect(), wall: Duration::ZERO }).await?;
+        for op in ops {
+            if let answer @ Answer::Done(_) = txn.step(op.clone()).await? {
+                output::<S::Error>(answer)?;
+            }
         }
-    }
-    call(TxnOp::Commit).await.map(|_| true)
+        Ok::<_, S::Error>(true)
+    };
+    let (is_written, _) = transact(store, Attempts::new(store, store.time_limit()), write).await?;
+    Ok(is_written)
 }

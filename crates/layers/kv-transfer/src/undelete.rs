@@ -11,17 +11,17 @@ use std::mem;
 use std::time::Duration;
 
 use bytes::Bytes;
-use kv_router::{Answer, Call, TxnHandle, TxnOp};
+use kv_router::TxnOp;
 use kv_task::catalog::{self, Hold};
-use kv_task::{Handle, StoreError as _, mismatch};
+use kv_task::{Attempts, Handle, StoreError as _, Transaction, answer, transact};
 use kv_types::id::{KeyspaceId, Timestamp};
 use kv_types::op::{Key, KeyRange, Row};
-use kv_types::values::{ErrorKind, Head, KeyOp, Op, Output};
+use kv_types::values::{ErrorKind, Head, KeyOp, Op};
 use kv_types::{codec, lease, op, planted};
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::Error;
-use crate::cluster::{Cluster, output};
+use crate::cluster::Cluster;
 use crate::continuous::PROGRESS_PREFIX;
 use crate::leased::Omitted;
 use crate::load::{operations, patiently};
@@ -253,41 +253,29 @@ impl<'a, S: Handle> Undelete<'a, S> {
     /// Returns the number of keys that were as expected, and their new version.
     async fn commit(&self, writes: &[Write]) -> Result<(u64, Option<Timestamp>), S::Error> {
         let store: &S = &self.cluster.store;
-        let txn: TxnHandle = store.begin(store.age()).await?;
-        let call = |op: TxnOp| store.call(Call::Txn { txn, op });
-        let attempt = async {
-            call(TxnOp::Lock {
-                keys: writes.iter().map(|it| it.key.clone()).collect(),
-                wall: Duration::ZERO,
-            })
-            .await?;
+        let write = |txn: Transaction<S>| async move {
+            let keys = writes.iter().map(|write| write.key.clone()).collect();
+            txn.step(TxnOp::Lock { keys, wall: Duration::ZERO }).await?;
             let mut count: u64 = 0;
             for Write { key, expected, ops, marker } in writes {
-                let facts =
-                    call(TxnOp::Run { key: key.clone(), ops: vec![Op::Key(KeyOp::Describe)] })
-                        .await?;
-                let Output::Ints(facts) = output::<S::Error>(facts)? else { mismatch() };
-                let version: Option<Timestamp> =
-                    (facts[0] == 1).then_some(Timestamp(facts[1].cast_unsigned()));
+                let described = txn.run(key.clone(), vec![Op::Key(KeyOp::Describe)]).await?;
+                let version = answer::description(&described).map(|key| key.version);
                 let mut is_expected: bool =
                     version.filter(|it| !self.incomplete.contains(it)) == *expected;
                 planted!(UndeleteOverwrites, is_expected = true);
                 if is_expected {
                     if !ops.is_empty() {
-                        output::<S::Error>(
-                            call(TxnOp::Run { key: key.clone(), ops: ops.clone() }).await?,
-                        )?;
+                        txn.run(key.clone(), ops.clone()).await?;
                     }
                     if let Some(op) = marker {
-                        call(op.clone()).await?;
+                        txn.step(op.clone()).await?;
                     }
                     count += 1;
                 }
             }
-            let Answer::Committed { commit_ts } = call(TxnOp::Commit).await? else { mismatch() };
-            Ok((count, commit_ts))
+            Ok(count)
         };
-        attempt.await.inspect_err(|_| store.abandon(txn))
+        transact(store, Attempts::new(store, store.time_limit()), write).await
     }
 }
 

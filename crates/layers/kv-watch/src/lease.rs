@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kv_router::{Answer, Call, TxnHandle, TxnOp};
-use kv_task::{Store, StoreError as _, answer, catalog, join_all, mismatch};
+use kv_task::{Attempts, Store, StoreError as _, answer, catalog, join_all, mismatch, transact};
 use kv_types::access::UserId;
 use kv_types::feed::Feed;
 use kv_types::id::{KeyspaceId, Timestamp};
@@ -18,7 +18,6 @@ use kv_types::lease::{self, LeaseId};
 use kv_types::op::{Found, Key, KeyRange, Row, Value, WriteOp};
 use kv_types::planted;
 use kv_types::time::Instant;
-use kv_types::txn::Age;
 use kv_types::values::{ErrorKind, KeyOp, Lifetime, Only, Op, Output, StringOp, ValueError};
 
 use crate::dropped::Tombstone;
@@ -405,26 +404,9 @@ impl<S: Store + 'static> Leases<S> {
         &self,
         attempt: impl Fn(TxnHandle) -> F,
     ) -> Result<(T, Option<Timestamp>), S::Error> {
-        let until: Instant = self.store.now() + ATTEMPTS_TIME;
-        loop {
-            // The oldest age: a lease must not run out because the transactions of programs come first.
-            let mut open = Open(&self.store, Some(self.store.begin(Age(0)).await?));
-            let txn: TxnHandle = open.1.expect("it was just begun");
-            let error: S::Error = match attempt(txn).await {
-                Ok(result) => match (open.1.take(), self.step(txn, TxnOp::Commit).await) {
-                    (_, Ok(commit)) => return Ok((result, answer::committed(commit))),
-                    (_, Err(error)) => error,
-                },
-                Err(error) => error,
-            };
-            drop(open);
-            if !matches!(error.call_error(), Some(kv_router::CallError::Aborted(_)))
-                || self.store.now() >= until
-            {
-                return Err(error);
-            }
-            self.store.sleep(PAUSE).await;
-        }
+        // A lease must not expire because the transactions of applications come first.
+        let attempts = Attempts::new(&self.store, ATTEMPTS_TIME).with_priority();
+        transact(&self.store, attempts, |txn| attempt(txn.handle())).await
     }
 
     pub(crate) async fn step(&self, txn: TxnHandle, op: TxnOp) -> Result<Answer, S::Error> {
@@ -448,16 +430,7 @@ impl<S: Store + 'static> Leases<S> {
 
 /// Returns whether the key with this description has the version of its row.
 fn is_owned(row: &Row, facts: &Output) -> bool {
-    let Output::Ints(facts) = facts else { mismatch() };
-    facts[0] == 1
-        && (facts[1] == row.found.version.0.cast_signed() || planted!(ReaperIgnoresVersion))
-}
-
-/// A transaction that is rolled back if it is dropped before its commit.
-struct Open<'a, S: Store>(&'a S, Option<TxnHandle>);
-
-impl<S: Store> Drop for Open<'_, S> {
-    fn drop(&mut self) {
-        self.1.into_iter().for_each(|txn| self.0.abandon(txn));
-    }
+    let version = answer::description(facts).map(|key| key.version);
+    planted!(ReaperIgnoresVersion, return version.is_some());
+    version == Some(row.found.version)
 }

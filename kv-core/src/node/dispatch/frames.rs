@@ -80,10 +80,10 @@ impl Node {
             }
             PeerMessage::Gossip(message) => gossip::on_message(&mut self.core, from, message),
             PeerMessage::Txn(TxnMessage::Poll { poll }) => {
-                self.deadlocks.on_poll(&mut self.core, Some(from), poll)
+                self.deadlocks.on_poll(&mut self.core, from, poll)
             }
             PeerMessage::Txn(TxnMessage::Waits { poll, waits }) => {
-                self.deadlocks.on_waits(&mut self.core, Some(from), poll, waits)
+                self.deadlocks.on_waits(&mut self.core, from, poll, waits)
             }
             PeerMessage::Txn(TxnMessage::Deadlock { cycle }) => {
                 deadlocks::on_deadlock(&mut self.core, &cycle)

@@ -134,17 +134,22 @@ impl Node {
             }
             ClientRequest::Timestamp => self.core.want_timestamp(handle)?,
             ClientRequest::Txn { shard, epoch, txn, age, grant, step } => {
-                let place = TxnPlace { shard, epoch, txn, age, grant, until: None, checked: 0 };
+                let place = TxnPlace::new(shard, epoch, txn, age, grant);
                 self.transactions.on_step(&mut self.core, handle, place, step);
             }
             ClientRequest::TxnUntil { shard, epoch, txn, age, grant, step, until } => {
                 let place =
-                    TxnPlace { shard, epoch, txn, age, grant, until: Some(until), checked: 0 };
+                    TxnPlace { until: Some(until), ..TxnPlace::new(shard, epoch, txn, age, grant) };
                 self.transactions.on_step(&mut self.core, handle, place, *step);
             }
             ClientRequest::TxnChecked { shard, epoch, txn, age, grant, step, until, checked } => {
-                let place = TxnPlace { shard, epoch, txn, age, grant, until, checked };
+                let place =
+                    TxnPlace { until, checked, ..TxnPlace::new(shard, epoch, txn, age, grant) };
                 self.transactions.on_step(&mut self.core, handle, place, *step);
+            }
+            ClientRequest::TxnWith(with) => {
+                let place = TxnPlace::from(&*with);
+                self.transactions.on_step(&mut self.core, handle, place, with.step);
             }
             ClientRequest::Select { shard, epoch, select, is_issued } => {
                 match (self.core.check_select(shard, epoch, &select)?, select.at) {

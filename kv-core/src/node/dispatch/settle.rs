@@ -54,6 +54,7 @@ impl Node {
                 if leads {
                     writes::begin_early_writes(&mut self.core, shard);
                     steps::serve_locks(&mut self.core, shard);
+                    self.deadlocks.on_locks_changed(&mut self.core, shard);
                     self.leader_reads.serve(&mut self.core, shard);
                     safe_time::serve(&mut self.core, &mut self.replica_reads, shard);
                 }
@@ -115,9 +116,9 @@ impl Node {
         asking::on_timeout(&mut self.core, &mut self.oracle);
         self.replica_reads.on_timeout(&mut self.core);
         if self.transactions.on_tick(&mut self.core) {
-            self.deadlocks.report_waits(&mut self.core);
-            self.deadlocks.find(&mut self.core);
+            self.deadlocks.on_tick(&mut self.core);
         }
+        self.deadlocks.on_timeout(&mut self.core);
         gossip::on_timeout(&mut self.core);
         self.rights.on_timeout(&mut self.core);
         silence::on_deadlines(&mut self.core);

@@ -12,7 +12,7 @@ use crate::node::reads::at_replica::ServedQuery;
 use crate::node::repair::divergence;
 use crate::node::shared::phase::Phase;
 use crate::node::shared::replies::aborted;
-use crate::node::shared::waiting::{Hold, LeaderQuery, PendingWrite, Timing};
+use crate::node::shared::waiting::{Confirmation, Hold, LeaderQuery, PendingWrite, Timing};
 use crate::node::txn::finish;
 use crate::node::{Event, Node, Output, replication};
 use crate::op::{Page, WriteResult};
@@ -129,6 +129,13 @@ impl Node {
                 }
                 ((Answer::Found(found), _), _, Some(ServedQuery { at, .. }), _) => {
                     ClientReply::ReplicaRead { found, at }
+                }
+                // An error comes without a grant, so no later step could confirm it.
+                ((Answer::Refused(_), _), .., Some(read))
+                    if read.query.confirmation == Confirmation::Deferred =>
+                {
+                    let query = LeaderQuery { confirmation: Confirmation::Required, ..read.query };
+                    return self.core.restart_read(read.shard, query);
                 }
                 (.., Some(read)) if read.is_by_lease && !self.core.has_lease(read.shard) => {
                     return self.core.restart_read(read.shard, read.query);
@@ -247,8 +254,13 @@ impl Node {
         // The locks are released before other shards are told. One of them may be led by this node,
         // which then handles the message at once and must find the locks as the entry has left
         // them.
+        let rolled_back = replica.locking.rolled_back(&hold);
         replica.locking.unlock(&hold);
         finish::on_ended(&mut self.core, shard, &hold, &outcome);
+        // The victim of a deadlock often has a prepare under way on another shard. Its locks must not wait for a timeout.
+        if let Some(txn) = rolled_back {
+            finish::resolve(&mut self.core, shard, txn);
+        }
         if let Some(reply_to) = reply_to {
             let is_aborted =
                 matches!(outcome, Outcome::Decided { outcome: TxnOutcome::Aborted, .. });

@@ -4,8 +4,8 @@
 //!
 //! Every read waits for a confirmation of the leadership that began after the read came, and until
 //! the store has applied the entries that the read must see. If a prepared transaction writes
-//! anything that is read, the read waits for its decision and then begins again. Only a
-//! [fetch](crate::wire::TxnRequest::Fetch) is not confirmed.
+//! anything that is read, the read waits for its decision and then begins again. Only a transaction
+//! can [defer](crate::wire::TxnStep::defers_confirmation) the confirmation, and does so for every fetch.
 //!
 //! # Reads of the newest versions
 //!
@@ -52,7 +52,7 @@ use crate::machine::{Answer, Query};
 use crate::node::Output;
 use crate::node::shared::Core;
 use crate::node::shared::replies::aborted;
-use crate::node::shared::waiting::{LeaderQuery, WaitingRead};
+use crate::node::shared::waiting::{Confirmation, LeaderQuery, WaitingRead};
 use crate::observe::Stage;
 use crate::op::Page;
 use crate::rng::Rng;
@@ -87,7 +87,10 @@ impl ServedRead {
         mut answer: Answer,
         until: Option<u64>,
     ) -> ClientReply {
-        let LeaderQuery { locked, rest, subject, mut expiry, .. } = self.query;
+        let LeaderQuery { locked, rest, subject, mut expiry, confirmation, .. } = self.query;
+        if confirmation == Confirmation::Only {
+            return ClientReply::Txn(TxnReply::Alive);
+        }
         planted!(ExpiryShownMidway, expiry = None);
         planted!(LeaderIgnoresReadExpiry, expiry = None);
         if let Some((txn, _)) =

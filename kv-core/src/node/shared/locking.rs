@@ -56,6 +56,8 @@ pub(crate) struct ActiveTxn {
     /// True if the preparation or decision was proposed, or is about to be. The transaction then
     /// keeps its locks until the entry is applied.
     pub(crate) is_ending: bool,
+    /// True if its rollback came too late, while that entry was on its way.
+    pub(crate) is_rolled_back: bool,
 }
 
 /// A prepared transaction, as the shard's leader knows it.
@@ -115,6 +117,8 @@ pub(crate) struct Locking {
     /// The keys that prepared transactions write, each with its transaction.
     prepared_writes: BTreeMap<Key, TxnId>,
     pub(crate) active: BTreeMap<TxnId, ActiveTxn>,
+    /// Transactions that have got a lock or begun to wait in this step, and so may have closed a deadlock.
+    pub(crate) changed: Vec<TxnId>,
     ended: Ended,
     pub(crate) doubts: BTreeMap<TxnId, InDoubt>,
     pub(crate) deliveries: BTreeMap<TxnId, DecisionDelivery>,
@@ -267,6 +271,12 @@ impl Locking {
             .partition(|query: &LeaderQuery| self.doubt_about(query).is_some());
         self.blocked = blocked;
         free
+    }
+
+    /// The transaction of an entry, if it was rolled back while the entry was on its way.
+    pub(crate) fn rolled_back(&self, hold: &Hold) -> Option<TxnId> {
+        let Hold::Txn(txn) = hold else { return None };
+        self.active.get(txn)?.is_rolled_back.then_some(*txn)
     }
 
     /// Releases what a proposed entry held, because the entry was applied or never will be.

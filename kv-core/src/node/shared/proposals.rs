@@ -17,7 +17,7 @@ use crate::raft::ProposeError;
 use crate::storage::{Append, GroupWrite, HardState, StorageRequest};
 use crate::txn::{AbortReason, Decision, TxnId, TxnWrite};
 use crate::values::{KeyOp, Op};
-use crate::wire::{ClientReply, Refusal};
+use crate::wire::{ClientReply, Refusal, TxnReply};
 
 impl Core {
     /// Registers work that holds its locks. The end of the step requests its timestamp
@@ -150,6 +150,17 @@ impl Core {
             if let Err(refusal) = result {
                 self.reply(reply_to, ClientReply::Refused(refusal));
             }
+        }
+    }
+
+    /// Asks a coordinator whether its step still waits, unless it has confirmed that or been asked already.
+    pub(crate) fn confirm_wait(&mut self, shard: ShardId, txn: TxnId) {
+        let Some(replica) = self.replicas.get_mut(&shard) else { return };
+        let Some(active) = replica.locking.active.get_mut(&txn) else { return };
+        let grant = active.grant;
+        let unconfirmed = active.waiting.as_mut().filter(|waiting| !waiting.is_confirmed);
+        if let Some(reply_to) = unconfirmed.and_then(|waiting| waiting.reply_to.take()) {
+            self.reply(reply_to, ClientReply::Txn(TxnReply::Waiting { grant }));
         }
     }
 

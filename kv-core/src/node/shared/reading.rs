@@ -6,7 +6,7 @@ use core::ops::Bound;
 use super::Core;
 use super::replica::Replica;
 use super::stamps::Reader;
-use super::waiting::{LeaderQuery, Question, Timing, WaitingRead};
+use super::waiting::{Confirmation, LeaderQuery, Question, Timing, WaitingRead};
 use crate::id::{LogIndex, RequestHandle, Round, ShardId, Timestamp};
 use crate::machine::Query;
 use crate::observe::Stage;
@@ -76,16 +76,7 @@ impl Core {
         if waiting >= READS_WAITING_MAX {
             return Err(Refusal::Overloaded);
         }
-        if let Query::Fetch(_) = query.subject {
-            // Its locks were granted behind all writes of its keys, and a later step confirms the leadership.
-            replica.reads.push_front(WaitingRead {
-                query,
-                round: Round(0),
-                index: replica.store_applied,
-            });
-            self.reading.insert(shard);
-            self.touched.insert(shard);
-        } else if query.timing == Timing::Wanted {
+        if query.timing == Timing::Wanted {
             planted!(ExpiryByReadersClock, return self.read_by_own_clock(shard, query));
             return self.check_issued(shard, query);
         } else if query.is_of_the_past() {
@@ -99,6 +90,10 @@ impl Core {
             self.recorder.enter(self.now, query.handle, Stage::Timestamp);
             replica.fenced.push_back((replica.registered_count, query));
             self.release_fenced(shard);
+        } else if query.confirmation == Confirmation::Deferred {
+            // Its locks were granted after all writes of its keys had been applied.
+            let applied = replica.store_applied;
+            self.await_round(shard, query, applied);
         } else {
             self.await_round(shard, query, committed);
         }
@@ -122,7 +117,12 @@ impl Core {
             let is_unsynced = index > replica.group.persisted_index();
             let stage = if is_unsynced { Stage::Sync } else { Stage::Majority };
             self.recorder.enter(self.now, query.handle, stage);
-            replica.reads.push_back(WaitingRead { query, round, index });
+            if query.confirmation == Confirmation::Deferred {
+                // The queue is in the order of rounds.
+                replica.reads.push_front(WaitingRead { query, round: Round(0), index });
+            } else {
+                replica.reads.push_back(WaitingRead { query, round, index });
+            }
             self.reading.insert(shard);
             self.touched.insert(shard);
         }

@@ -129,6 +129,7 @@ pub(super) fn subject(request: &ClientRequest) -> Option<(Operation, ShardId, Op
         ClientRequest::Txn { shard, step, .. } => return subject_of_step(*shard, step),
         ClientRequest::TxnUntil { shard, step, .. }
         | ClientRequest::TxnChecked { shard, step, .. } => return subject_of_step(*shard, step),
+        ClientRequest::TxnWith(with) => return subject_of_step(with.shard, &with.step),
         ClientRequest::Select { shard, select, .. } => {
             (Operation::Scan, *shard, Some(&select.shape.prefix))
         }
@@ -178,6 +179,7 @@ fn subject_of_step(
         TxnRequest::Commit { part, .. } => {
             (Operation::Commit, part.writes.first().map(|it| &it.key))
         }
+        TxnRequest::Confirm => (Operation::Commit, None),
         TxnRequest::Beat | TxnRequest::Rollback => return None,
     };
     Some((operation, shard, key))

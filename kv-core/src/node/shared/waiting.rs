@@ -8,6 +8,7 @@
 
 use alloc::boxed::Box;
 use alloc::vec::Vec;
+use core::time::Duration;
 
 use crate::id::{Epoch, LogIndex, NodeId, RequestHandle, RequestId, Round, ShardId, Timestamp};
 use crate::locks::{LockMode, Target};
@@ -16,7 +17,7 @@ use crate::op::{Key, KeyRange, PageLimit, WriteOp};
 use crate::time::Instant;
 use crate::txn::{AbortReason, Age, Decision, Grant, Part, TxnId, TxnWrite};
 use crate::values::Moment;
-use crate::wire::ClientReply;
+use crate::wire::{ClientReply, TxnStep};
 
 /// The receiver of an answer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -170,6 +171,44 @@ pub(crate) struct TxnPlace {
     pub(crate) until: Option<u64>,
     /// The version of the schema whose unique indexes the transaction has checked.
     pub(crate) checked: u64,
+    /// The time since its first attempt began; zero if its client does not tell.
+    pub(crate) elapsed: Duration,
+    /// The confirmation that its reads need.
+    pub(crate) confirmation: Confirmation,
+}
+
+impl TxnPlace {
+    /// The place of a step without options.
+    pub(crate) fn new(
+        shard: ShardId,
+        epoch: Epoch,
+        txn: TxnId,
+        age: Age,
+        grant: Option<Grant>,
+    ) -> Self {
+        let (elapsed, confirmation) = (Duration::ZERO, Confirmation::Required);
+        Self { shard, epoch, txn, age, grant, until: None, checked: 0, elapsed, confirmation }
+    }
+}
+
+impl From<&TxnStep> for TxnPlace {
+    fn from(step: &TxnStep) -> Self {
+        let TxnStep { shard, epoch, txn, age, grant, until, checked, .. } = *step;
+        let elapsed = Duration::from_micros(step.elapsed_micros);
+        let confirmation =
+            if step.defers_confirmation { Confirmation::Deferred } else { Confirmation::Required };
+        Self { shard, epoch, txn, age, grant, until, checked, elapsed, confirmation }
+    }
+}
+
+/// Whether a read waits until a majority has confirmed that this node still leads.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Confirmation {
+    Required,
+    /// A later step of the same transaction confirms it.
+    Deferred,
+    /// The confirmation is all that the client wants.
+    Only,
 }
 
 /// A step of a transaction that may have to wait for locks.
@@ -264,6 +303,7 @@ pub(crate) struct WaitingStep {
     pub(crate) number: u64,
     /// The first millisecond in which a value that the transaction has read is expired.
     pub(crate) until: Option<u64>,
+    pub(crate) confirmation: Confirmation,
 }
 
 /// A read at the leader of a shard that is not answered yet.
@@ -281,6 +321,7 @@ pub(crate) struct LeaderQuery {
     /// The reading transaction with its [`WaitingStep::until`], if it has one.
     pub(crate) expiry: Option<(TxnId, u64)>,
     pub(crate) timing: Timing,
+    pub(crate) confirmation: Confirmation,
 }
 
 /// The origin of a read's timestamp.
@@ -298,7 +339,17 @@ impl LeaderQuery {
     /// A read of the newest versions.
     pub(crate) fn newest(handle: RequestHandle, subject: Query, locked: Option<Grant>) -> Self {
         let timing = if subject.needs_time() { Timing::Wanted } else { Timing::AsAsked };
-        Self { handle, subject, at: Timestamp::MAX, locked, rest: None, expiry: None, timing }
+        let confirmation = Confirmation::Required;
+        Self {
+            handle,
+            subject,
+            at: Timestamp::MAX,
+            locked,
+            rest: None,
+            expiry: None,
+            timing,
+            confirmation,
+        }
     }
 
     /// The same read at a moment that the node has got for it.

@@ -172,7 +172,7 @@ pub(crate) fn on_ended(core: &mut Core, shard: ShardId, hold: &Hold, outcome: &O
 }
 
 /// As participant: asks the anchor for the outcome of a prepared transaction.
-pub(super) fn resolve(core: &mut Core, shard: ShardId, txn: TxnId) {
+pub(crate) fn resolve(core: &mut Core, shard: ShardId, txn: TxnId) {
     let Some(replica) = core.replicas.get(&shard) else { return };
     if let Some(prepared) = replica.locking.transactions.prepared.get(&txn) {
         let (anchor, participant, request) = (prepared.anchor, shard, prepared.request);

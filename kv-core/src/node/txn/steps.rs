@@ -18,6 +18,7 @@
 //!   of the commit will ever count.
 
 use alloc::vec::Vec;
+use core::time::Duration;
 
 use super::{Transactions, finish};
 use crate::id::{RequestHandle, ShardId};
@@ -29,9 +30,10 @@ use crate::node::shared::checks::check_size;
 use crate::node::shared::locking::{ActiveTxn, Owner};
 use crate::node::shared::replies::aborted;
 use crate::node::shared::waiting::{
-    AwaitingTimestamp, Hold, LeaderQuery, Step, TxnPlace, WaitingStep, Work,
+    AwaitingTimestamp, Confirmation, Hold, LeaderQuery, Step, TxnPlace, WaitingStep, Work,
 };
 use crate::op::{Key, KeyRange, VALUE_BYTES_MAX, Value};
+use crate::read::Fetch;
 use crate::txn;
 use crate::txn::{AbortReason, Grant, Part, RANGES_PER_SHARD_MAX, TxnId, TxnWrite};
 use crate::wire::{ClientReply, Refusal, TxnReply, TxnRequest};
@@ -45,12 +47,16 @@ const RANGES_LOCKED_MAX: usize = 2 * RANGES_PER_SHARD_MAX;
 const PREPARED_BYTES_MAX: usize = 64 * 1024 * 1024;
 /// Limit on the active transactions on one shard.
 const ACTIVE_MAX: usize = 10_000;
+/// The most time for which a transaction gets credit in a wait queue. A stream of long transactions can hold up a
+/// newcomer for that long, so it must stay well below the lock timeout.
+const ELAPSED_MAX: Duration = Duration::from_secs(5);
 
-/// The first result of a step: it is answered at once, needs locks, or must find out which.
+/// The first result of a step: it is answered at once, needs locks, must find out which, or waits for a majority.
 enum StepOutcome {
     Answered(TxnReply),
     Needs(Step),
     Probes,
+    Confirms(Grant),
 }
 
 impl Transactions {
@@ -69,6 +75,7 @@ impl Transactions {
             StepOutcome::Answered(reply) => core.reply(handle, ClientReply::Txn(reply)),
             StepOutcome::Needs(step) => self.lock_for(core, handle, place, step),
             StepOutcome::Probes => {}
+            StepOutcome::Confirms(grant) => confirm_leadership(core, handle, place.shard, grant),
         }
     }
 
@@ -105,6 +112,7 @@ impl Transactions {
         // asked.
         if let Some(active) = replica.locking.active.get_mut(&txn) {
             active.heard_at = now;
+            active.is_rolled_back |= active.is_ending && step == TxnRequest::Rollback;
         }
         if let Some(doubt) = replica.locking.doubts.get_mut(&txn) {
             doubt.quiet_since = now;
@@ -120,6 +128,13 @@ impl Transactions {
                     false => TxnReply::Aborted(lost),
                 };
                 StepOutcome::Answered(reply)
+            }
+            TxnRequest::Confirm => {
+                // The grant is checked before the round begins, so the locks were held while this node still led.
+                let in_force = replica.locking.active.get(&txn).map(|active| active.grant);
+                let mut valid = grant.filter(|_| grant == in_force);
+                planted!(ConfirmationIgnoresGrant, valid = grant);
+                valid.map_or(StepOutcome::Answered(TxnReply::Aborted(lost)), StepOutcome::Confirms)
             }
             TxnRequest::Rollback => {
                 // A prepared part may be committed already. Only the anchor knows.
@@ -192,10 +207,13 @@ impl Transactions {
         place: TxnPlace,
         step: Step,
     ) -> Result<(), Refusal> {
-        let TxnPlace { shard, txn, until, .. } = place;
+        let TxnPlace { shard, txn, until, mut confirmation, .. } = place;
+        if matches!(step, Step::Lock { query: Query::Fetch(_), .. }) {
+            confirmation = Confirmation::Deferred;
+        }
         let bytes = step.size() + size_of::<WaitingStep>();
         let grant = self.admit_step(core, place, &step, bytes)?;
-        let before = lock_step(core, shard, txn, &step)?;
+        let before = lock_step(core, place, &step)?;
         core.pending_bytes.take(bytes);
         // A repetition continues the same wait. Otherwise a coordinator that repeats its step would
         // never have waited for too long.
@@ -206,8 +224,10 @@ impl Transactions {
         let is_confirmed =
             place.grant == Some(grant) || repeated.is_some_and(|before| before.is_confirmed);
         let reply_to = Some(handle);
-        let waiting = WaitingStep { reply_to, is_confirmed, step, bytes, since, number, until };
+        let waiting =
+            WaitingStep { reply_to, is_confirmed, step, bytes, since, number, until, confirmation };
         let locking = &mut core.replicas.get_mut(&shard).expect("it was checked").locking;
+        locking.changed.push(txn);
         let is_waiting = locking.table.is_waiting(Owner::Txn(txn));
         if let Some(active) = locking.active.get_mut(&txn).filter(|_| is_waiting) {
             active.waiting = Some(waiting);
@@ -258,6 +278,7 @@ impl Transactions {
             heard_at: now,
             waiting: None,
             is_ending: false,
+            is_rolled_back: false,
         });
         if active.is_ending {
             // This is a copy of a step that was proposed, which is answered once the entry is
@@ -268,6 +289,14 @@ impl Transactions {
         check_count("steps", active.step_count, STEPS_MAX)?;
         Ok(active.grant)
     }
+}
+
+/// Replies once a majority has confirmed the leadership. It is a read of no keys, so that leader leases and the end of
+/// a leadership treat it like any other read.
+fn confirm_leadership(core: &mut Core, handle: RequestHandle, shard: ShardId, grant: Grant) {
+    let nothing = Query::Fetch(Fetch { keys: Vec::new(), need: None, waits: true }.into());
+    let query = LeaderQuery::newest(handle, nothing, Some(grant));
+    core.restart_read(shard, LeaderQuery { confirmation: Confirmation::Only, ..query });
 }
 
 /// Answers a step of a transaction whose locks are gone.
@@ -361,6 +390,7 @@ fn check_shards(core: &Core, shard: ShardId, txn: TxnId, step: &TxnRequest) -> R
         | TxnRequest::Select(_)
         | TxnRequest::Scan { .. }
         | TxnRequest::Beat
+        | TxnRequest::Confirm
         | TxnRequest::Rollback => return Ok(()),
     };
     let count = core.map.as_ref().ok_or(Refusal::NotReady)?.shard_count();
@@ -403,10 +433,11 @@ fn is_lost(core: &Core, place: TxnPlace, step: &Step) -> bool {
 /// Takes the locks of a step, or queues for them. Returns the step that waited before.
 fn lock_step(
     core: &mut Core,
-    shard: ShardId,
-    txn: TxnId,
+    place: TxnPlace,
     step: &Step,
 ) -> Result<Option<WaitingStep>, Refusal> {
+    let TxnPlace { shard, txn, age, elapsed, .. } = place;
+    let since = core.now - elapsed.min(ELAPSED_MAX);
     let locking = &mut core.replicas.get_mut(&shard).expect("it was checked").locking;
     let before = locking.active.get_mut(&txn).and_then(|active| active.waiting.take());
     if before.as_ref().is_some_and(|before| before.step != *step) {
@@ -415,7 +446,8 @@ fn lock_step(
     }
     core.touched.insert(shard);
     for (target, mode) in step.targets() {
-        if locking.table.acquire(Owner::Txn(txn), target, mode) == Acquire::Full {
+        if locking.table.acquire_since(Owner::Txn(txn), target, mode, (since, age)) == Acquire::Full
+        {
             locking.table.cancel_waiting(Owner::Txn(txn));
             give_up_step(core, before);
             return Err(Refusal::Overloaded);
@@ -442,7 +474,7 @@ fn run_step(
     reply_to: RequestHandle,
     step: WaitingStep,
 ) {
-    let WaitingStep { step, bytes, until, .. } = step;
+    let WaitingStep { step, bytes, until, confirmation, .. } = step;
     let expiry: Option<(TxnId, u64)> = until.map(|until| (txn, until));
     if let Step::Prepare { part, checked, .. } = &step
         && let Some(refusal) = core.refuse_unchecked(shard, &part.writes, *checked)
@@ -460,7 +492,7 @@ fn run_step(
             let grant = replica.locking.active.get(&txn).map(|active| active.grant);
             core.start_read(
                 shard,
-                LeaderQuery { expiry, ..LeaderQuery::newest(reply_to, query, grant) },
+                LeaderQuery { expiry, confirmation, ..LeaderQuery::newest(reply_to, query, grant) },
             )
         }
         Step::Scan(scan) => {
@@ -468,7 +500,7 @@ fn run_step(
             let grant = replica.locking.active.get(&txn).map(|active| active.grant);
             core.start_read(
                 shard,
-                LeaderQuery { expiry, ..LeaderQuery::of_scan(reply_to, scan, grant) },
+                LeaderQuery { expiry, confirmation, ..LeaderQuery::of_scan(reply_to, scan, grant) },
             )
         }
         Step::Prepare { request, anchor, mut part, .. } => {
@@ -522,6 +554,9 @@ pub(crate) fn serve_locks(core: &mut Core, shard: ShardId) {
 fn on_granted(core: &mut Core, shard: ShardId, owner: Owner) {
     let Some(replica) = core.replicas.get_mut(&shard) else { return };
     let locking = &mut replica.locking;
+    if let Owner::Txn(txn) = owner {
+        locking.changed.push(txn);
+    }
     match owner {
         Owner::Write(number) => {
             if let Some(write) = locking.writes.remove(&number) {
@@ -561,6 +596,7 @@ fn closed(mut step: TxnRequest) -> TxnRequest {
         | TxnRequest::Fetch(_)
         | TxnRequest::Select(_)
         | TxnRequest::Beat
+        | TxnRequest::Confirm
         | TxnRequest::Rollback => &mut [],
     };
     for range in ranges {
@@ -580,6 +616,7 @@ fn keys_of(step: &TxnRequest) -> Vec<Key> {
         TxnRequest::Scan { .. }
         | TxnRequest::Select(_)
         | TxnRequest::Beat
+        | TxnRequest::Confirm
         | TxnRequest::Rollback => Vec::new(),
     }
 }
@@ -593,6 +630,7 @@ fn ranges_of(step: &TxnRequest) -> &[KeyRange] {
         | TxnRequest::Fetch(_)
         | TxnRequest::Select(_)
         | TxnRequest::Beat
+        | TxnRequest::Confirm
         | TxnRequest::Rollback => &[],
     }
 }

@@ -14,7 +14,6 @@ use crate::node::shared::locking::ActiveTxn;
 use crate::node::shared::replica::Replica;
 use crate::time::Instant;
 use crate::txn::{AbortReason, TxnId};
-use crate::wire::{ClientReply, TxnReply};
 
 /// The interval between two ticks.
 const TICK: Duration = Duration::from_millis(100);
@@ -36,7 +35,6 @@ impl Transactions {
             drop_silent(core, shard);
             finish::resolve_overdue(core, shard);
             finish::tell_decisions(core, shard);
-            confirm_waits(core, shard);
             self.arm_tick_for(core, shard);
         }
         true
@@ -70,21 +68,6 @@ fn drop_silent(core: &mut Core, shard: ShardId) {
     for (txn, reason) in dropped {
         mark!(SilentTransactionDropped);
         core.drop_transaction(shard, txn, reason);
-    }
-}
-
-/// Asks the coordinators of unconfirmed waits on a shard to repeat their steps.
-fn confirm_waits(core: &mut Core, shard: ShardId) {
-    let Some(replica) = core.replicas.get_mut(&shard) else { return };
-    let mut asked = Vec::new();
-    for active in replica.locking.active.values_mut() {
-        let waiting = active.waiting.as_mut().filter(|waiting| !waiting.is_confirmed);
-        if let Some(reply_to) = waiting.and_then(|waiting| waiting.reply_to.take()) {
-            asked.push((reply_to, active.grant));
-        }
-    }
-    for (reply_to, grant) in asked {
-        core.reply(reply_to, ClientReply::Txn(TxnReply::Waiting { grant }));
     }
 }
 

@@ -159,7 +159,7 @@ fn classify(call: &Call) -> (CallKind, Vec<&Key>) {
                 (true, vec![key])
             }
             TxnOp::Run { key, ops } => (ops.iter().any(|op| op.is_update()), vec![key]),
-            TxnOp::Lock { keys, .. } => (false, keys.iter().collect()),
+            TxnOp::Lock { keys, .. } | TxnOp::Prefetch { keys } => (false, keys.iter().collect()),
             op => (*op == TxnOp::Commit, Vec::new()),
         },
         _ => (false, Vec::new()),

@@ -48,6 +48,8 @@ pub(crate) struct Setup {
     /// True if it asks for the outcome of unanswered writes, and if it reaches leaders through other nodes.
     pub(crate) settles: bool,
     pub(crate) relays: bool,
+    /// False if its transactions queue and read like those of 0.4.0.
+    pub(crate) sends_hints: bool,
     pub(crate) framing: Framing,
     pub(crate) priority: Priority,
     /// True if each call is an operation for the service metrics, and for a [`Recorder`](super::tasks::Recorder).
@@ -68,6 +70,7 @@ impl Setup {
             endpoint_count: scenario.cluster.nodes,
             settles: true,
             relays: false,
+            sends_hints: true,
             framing: Framing::WithContext,
             priority: Priority::Normal,
             measures_calls: true,
@@ -321,13 +324,20 @@ impl Host for Process {
         self.runner.start_as(call, timeout, self.caller.unwrap_or_default())
     }
 
-    fn send(&mut self, to: Address, request: RequestFrame, time_left: Option<Duration>) {
+    fn send(&mut self, to: Address, mut request: RequestFrame, time_left: Option<Duration>) {
+        if let (false, ClientRequest::TxnWith(step)) = (self.setup.sends_hints, &mut request.body) {
+            (step.elapsed_micros, step.defers_confirmation) = (0, false);
+        }
         let router: &Router = &self.runner.router;
         let mut context = Context::default();
         (context.time_left, context.priority) = (time_left, self.setup.priority);
         context.caller = self.caller.map(|_| router.maker_of(&request));
         let relay: Option<&Address> = router.relay_for(&to, &request);
         self.line.send(&mut self.out, (&to, relay), request, context);
+    }
+
+    fn unix_time(&mut self) -> Duration {
+        Duration::from_nanos(self.out.true_time())
     }
 
     // `Store::call` accounts for results, because only it knows which call has ended.

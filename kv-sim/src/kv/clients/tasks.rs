@@ -17,7 +17,7 @@ use std::any::Any;
 use std::ops::Deref;
 use std::time::Duration;
 
-use kv_core::client::{Call, CallError, TxnHandle};
+use kv_core::client::{Call, CallError, TxnHandle, TxnOptions};
 use kv_core::id::Timestamp;
 use kv_core::op::{Value, WriteOp};
 use kv_core::time::Instant;
@@ -168,6 +168,17 @@ impl kv_task::Store for Store {
 
     fn begin(&self, age: Age) -> impl Future<Output = Result<TxnHandle, CallError>> {
         self.0.begin(age)
+    }
+
+    fn begin_with(
+        &self,
+        options: TxnOptions,
+    ) -> impl Future<Output = Result<TxnHandle, CallError>> {
+        self.0.begin_with(options)
+    }
+
+    fn unix_time(&self) -> Duration {
+        self.0.unix_time()
     }
 
     fn abandon(&self, txn: TxnHandle) {

@@ -233,6 +233,8 @@ fn invalidate(call: &mut Call, rng: &mut Rng) {
             op:
                 TxnOp::Commit
                 | TxnOp::Rollback
+                | TxnOp::Discard
+                | TxnOp::Prefetch { .. }
                 | TxnOp::Select(_)
                 | TxnOp::Lock { .. }
                 | TxnOp::IgnoreExpiry(_)

@@ -6,6 +6,7 @@ mod bank;
 mod bulk;
 mod causal_reverse;
 mod client_library;
+mod contention;
 mod deadlock;
 mod etcd;
 mod eventual;
@@ -44,7 +45,7 @@ use crate::kv::clients::workload::Workload;
 use crate::scenario::Scenario;
 
 /// All workloads, the default first.
-pub(super) const ALL: [&dyn Workload; 63] = [
+pub(super) const ALL: [&dyn Workload; 67] = [
     &single::REGISTER,
     &single::KV,
     &bank::Bank,
@@ -108,6 +109,10 @@ pub(super) const ALL: [&dyn Workload; 63] = [
     &transfer::Transfer::Recovery,
     &etcd::Etcd::Mixed,
     &etcd::Etcd::Bursts,
+    &contention::NATIVE,
+    &contention::REDIS,
+    &contention::SQL,
+    &contention::MIXED,
 ];
 
 /// The workload of a scenario.

@@ -66,6 +66,10 @@ impl Plan for InOrder {
         self.0.next(source)
     }
 
+    fn orders_locks(&self) -> bool {
+        true
+    }
+
     fn final_write(&self, key: Key, value: u64) -> Vec<Op> {
         overwrite(key, value).into()
     }

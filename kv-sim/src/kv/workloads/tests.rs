@@ -94,6 +94,7 @@ impl Serial {
                 TxnOp::Run { .. }
                 | TxnOp::Select(_)
                 | TxnOp::Lock { .. }
+                | TxnOp::Prefetch { .. }
                 | TxnOp::IgnoreExpiry(_)
                 | TxnOp::Remove { .. } => {
                     unreachable!("these keys hold plain strings")
@@ -122,7 +123,7 @@ impl Serial {
                 TxnOp::Put { key, value } => drop(writes.insert(key, value)),
                 TxnOp::Delete { key } => panic!("nobody deletes {key:?}"),
                 TxnOp::Commit => break self.commit(&attempt, writes),
-                TxnOp::Rollback => break TxnEnd::failed("rolled back"),
+                TxnOp::Rollback | TxnOp::Discard => break TxnEnd::failed("rolled back"),
             }
         };
         self.record(client, &attempt, Some(end));

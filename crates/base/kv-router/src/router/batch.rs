@@ -5,9 +5,11 @@
 //! reads. So the router itself tries again, with another transaction of the same age, until one
 //! commits or the deadline of the call passes.
 
+use kv_types::txn::Age;
+
 use super::Router;
 use crate::job::{Goal, Stage};
-use crate::{Answer, Call, CallError, CallId};
+use crate::{Answer, Call, CallError, CallId, TxnHandle, TxnOptions};
 
 impl Router {
     /// Begins an attempt of a batch. No other attempt may be under way.
@@ -20,19 +22,31 @@ impl Router {
         };
         let (age, writes) = (*age, writes.clone());
         self.set_stage(call, Stage::Parked);
-        let txn = self.begin_aged(age);
-        if let Some(job) = self.jobs.get_mut(&call) {
-            job.attempt = Some(txn);
-        }
+        let txn = self.begin_attempt(call, age);
         let Some(attempt) = self.txns.get_mut(&txn) else {
             return;
         };
-        attempt.call = Some(call);
+        attempt.is_batch = true;
         if let Err(error) = writes.into_iter().try_for_each(|write| attempt.add_write(write)) {
             return self.fail(txn, error);
         }
         self.watch(txn);
         self.advance(call);
+    }
+
+    /// Begins a transaction for a call that the router commits and retries by itself.
+    pub(super) fn begin_attempt(&mut self, call: CallId, age: Age) -> TxnHandle {
+        let called_at = self.jobs.get(&call).map_or(self.now, |job| job.called_at);
+        let elapsed = self.now.saturating_since(called_at);
+        let handle =
+            self.begin_with(self.now, TxnOptions { age, elapsed, defers_confirmation: true });
+        if let Some(job) = self.jobs.get_mut(&call) {
+            job.attempt = Some(handle);
+        }
+        if let Some(txn) = self.txns.get_mut(&handle) {
+            txn.call = Some(call);
+        }
+        handle
     }
 
     /// Tries a batch again after a pause if its last attempt was aborted and there is time left.

@@ -25,7 +25,8 @@ impl Router {
         self.ahead.forget_old(self.now);
         let settle_at = self.settle_at(&call, deadline);
         let is_rejected: bool = self.has_stopped_writing && writes_or_locks(&call);
-        let id = self.insert_job(Job { settle_at, caller, ..Job::new(Goal::User(call), deadline) });
+        let job = Job::new(Goal::User(call), deadline);
+        let id = self.insert_job(Job { settle_at, caller, called_at: self.now, ..job });
         match self.step_of(id) {
             _ if is_rejected => self.finish(id, Err(CallError::Unavailable { last: None })),
             Some((txn, op)) => self.start_step(id, txn, &op),

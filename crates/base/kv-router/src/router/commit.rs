@@ -26,17 +26,12 @@ impl Router {
         }
         // The transaction did nothing, so there is nothing to decide.
         if txn.anchor(1).is_none() {
-            self.roll_back(handle);
-            self.end_call(handle, Ok(Answer::Committed { commit_ts: None }));
-            return self.end(handle);
+            return self.end_unlogged(handle);
         }
         let Some((id, shard_count)) = self.identify(handle) else {
             return;
         };
-        if self.txns.get(&handle).is_some_and(|txn| txn.has_only_read_drafts()) {
-            return self.confirm(handle, shard_count);
-        }
-        if !self.has_checked(handle, shard_count) {
+        if self.commits_unlogged(handle, shard_count) || !self.has_checked(handle, shard_count) {
             return;
         }
         let Some(cluster) = self.map.as_ref().map(|map| map.cluster) else {
@@ -151,8 +146,12 @@ impl Router {
             (Phase::Committing, None) if txn.shards.len() > 1 => {
                 CallError::Aborted(AbortReason::GivenUp)
             }
-            (Phase::Open | Phase::Committing, Some(reason)) => CallError::Aborted(reason),
-            (Phase::Open | Phase::Committing, None) => CallError::Unavailable { last },
+            (Phase::Open | Phase::Confirming | Phase::Committing, Some(reason)) => {
+                CallError::Aborted(reason)
+            }
+            (Phase::Open | Phase::Confirming | Phase::Committing, None) => {
+                CallError::Unavailable { last }
+            }
             (Phase::Aborted(reason), _) => CallError::Aborted(reason.clone()),
         };
         self.fail(handle, error);
@@ -185,6 +184,14 @@ impl Router {
         let is_expired = refusal == Refusal::SessionExpired;
         match step.request {
             TxnRequest::Beat | TxnRequest::Rollback => self.drop_step(id),
+            TxnRequest::Confirm if matches!(refusal, Refusal::InvalidStep { .. }) => {
+                self.on_confirm_unknown(handle)
+            }
+            // The gets of these keys will report the cause.
+            TxnRequest::Fetch(_) if self.is_prefetching(handle) => {
+                self.drop_step(id);
+                self.go_on(handle);
+            }
             TxnRequest::Fetch(ref fetch) if self.locks_claims(handle, fetch) => {
                 self.on_claims_refused(id, (handle, shard), fetch.keys.clone());
             }
@@ -204,6 +211,7 @@ impl Router {
             | TxnRequest::Select(_)
             | TxnRequest::Scan { .. }
             | TxnRequest::Prepare { .. }
+            | TxnRequest::Confirm
             | TxnRequest::Commit { .. } => {
                 self.fail(handle, fatal_error(refusal, shard));
             }

@@ -1,22 +1,22 @@
 //! Typed operations of a transaction: on its [drafts](crate::drafts), or else at the leader of their key.
 //!
-//! A deposed leader may hand out old rows, but its grant is of an old term, so no commit with it succeeds. A
-//! transaction that has only read its drafts needs no entry in a log for that: one confirmed read on each shard under
-//! the same grant shows that all its locks were held at one time.
+//! A deposed leader may hand out old rows, but its grant is of an old term, so no commit with it succeeds. That
+//! includes a commit [without writes](super::confirming).
 
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
+use core::mem;
 use core::time::Duration;
 
 use kv_types::id::{ShardId, Timestamp};
 use kv_types::level::FormatLevel;
-use kv_types::op::{KEY_BYTES_MAX, Key};
-use kv_types::read::{Fetch, Fetched, Need, Run};
+use kv_types::op::{Found, KEY_BYTES_MAX, Key, Value};
+use kv_types::read::{Fetch, Fetched, Need, Newest, Run};
 use kv_types::ring;
 use kv_types::tables::SortedMap;
 use kv_types::time::Instant;
-use kv_types::txn::{AbortReason, Grant};
-use kv_types::values::{KeyOp, Lack, Moment, Op, Script, SetOp, StringOp};
+use kv_types::txn::{AbortReason, Grant, LockMode};
+use kv_types::values::{Datum, KeyOp, Lack, Moment, Op, SetOp, StringOp};
 use kv_types::wire::TxnRequest;
 
 use super::{NEVER, Router};
@@ -46,6 +46,11 @@ impl Router {
         txn.drafts
             .wall
             .get_or_insert_with(|| wall.saturating_sub(self.now.saturating_since(Instant::ZERO)));
+        self.follow_plan(handle, keys, false);
+    }
+
+    /// Takes the next action of a step that locks several keys.
+    pub(super) fn follow_plan(&mut self, handle: TxnHandle, keys: &[Key], is_prefetch: bool) {
         if keys.is_empty() {
             return self.end_call(handle, Ok(Answer::Buffered));
         }
@@ -62,25 +67,59 @@ impl Router {
                 BTreeSet::from_iter(keys.iter().filter(|key| key.bytes.len() <= KEY_BYTES_MAX))
             {
                 let shard: ShardId = ring::shard_of(key, shard_count);
-                if !txn.drafts.has_locked(shard, key) && !txn.drafts.undrafted.contains(key) {
+                let is_done = if is_prefetch {
+                    txn.known(key, LockMode::Exclusive).is_some()
+                } else {
+                    txn.drafts.has_locked(shard, key)
+                };
+                if !is_done && !txn.drafts.undrafted.contains(key) {
                     shards.entry(shard).or_default().push(key.clone());
                 }
             }
             let (shards, is_first) = (Vec::from_iter(shards), txn.shards.is_empty());
-            txn.drafts.plan = Some(Plan { shards, asked: 0, ordered: 0, busy: None, is_first });
+            let prefetched = is_prefetch.then(Vec::new);
+            txn.drafts.plan =
+                Some(Plan { shards, asked: 0, ordered: 0, busy: None, is_first, prefetched });
         }
         let fetches: Vec<(ShardId, Fetch)> =
             txn.drafts.plan.iter_mut().flat_map(Plan::next).collect();
         if fetches.is_empty() {
+            return self.end_plan(handle, shard_count);
+        }
+        if !is_prefetch {
+            self.want_moment(handle);
+        }
+        for (shard, fetch) in fetches {
+            self.send_step(handle, shard, TxnRequest::Fetch(fetch.into()));
+        }
+    }
+
+    /// Ends a step that has locked all its keys.
+    fn end_plan(&mut self, handle: TxnHandle, shard_count: u32) {
+        let Some(txn) = self.txns.get_mut(&handle) else { return };
+        let prefetched = txn.drafts.plan.as_mut().and_then(|plan| plan.prefetched.as_mut());
+        // A fetch is never confirmed, but one ordinary read per shard under the same grant confirms all of its keys.
+        let mut to_confirm: SortedMap<ShardId, Key> = SortedMap::new();
+        for (key, found) in prefetched.map(mem::take).unwrap_or_default() {
+            if !txn.defers_confirmation {
+                to_confirm.insert(ring::shard_of(&key, shard_count), key.clone());
+            }
+            txn.see(key, LockMode::Exclusive, found);
+        }
+        if to_confirm.is_empty() {
             if txn.drafts.plan.take().is_some_and(|plan| plan.is_first) {
                 txn.drafts.drop_old_moment(self.now);
             }
             return self.end_call(handle, Ok(Answer::Buffered));
         }
-        self.want_moment(handle);
-        for (shard, fetch) in fetches {
-            self.send_step(handle, shard, TxnRequest::Fetch(fetch.into()));
+        for (shard, key) in to_confirm {
+            self.send_own_step(handle, shard, TxnRequest::Lock { key, mode: LockMode::Exclusive });
         }
+    }
+
+    pub(super) fn is_prefetching(&self, handle: TxnHandle) -> bool {
+        let plan = self.txns.get(&handle).and_then(|txn| txn.drafts.plan.as_ref());
+        plan.is_some_and(|plan| plan.prefetched.is_some())
     }
 
     /// Gives all locks back if a shard was busy. A late copy of a rollback would free later locks of the same name, so
@@ -91,6 +130,7 @@ impl Router {
             return;
         };
         (plan.asked, plan.ordered) = (0, plan.shards.partition_point(|(shard, _)| *shard <= busy));
+        plan.prefetched.iter_mut().for_each(Vec::clear);
         self.roll_back(handle);
         if let Some(txn) = self.txns.get_mut(&handle) {
             txn.id = None;
@@ -112,10 +152,16 @@ impl Router {
         fetched: Fetched,
         level: FormatLevel,
     ) {
-        if let Some(txn) = self.take_grant(handle, shard, grant) {
-            txn.drafts.add(shard, keys, fetched, level);
-            self.go_on(handle);
+        let Some(txn) = self.take_grant(handle, shard, grant) else { return };
+        match txn.drafts.plan.as_mut().and_then(|plan| plan.prefetched.as_mut()) {
+            Some(prefetched) => {
+                let heads = keys.iter().zip(fetched.heads);
+                prefetched
+                    .extend(heads.filter_map(|(key, head)| Some((key.clone(), plain_read(head)?))));
+            }
+            None => txn.drafts.add(shard, keys, fetched, level),
         }
+        self.go_on(handle);
     }
 
     /// The leader does not know the step, so the operations on these keys go there one by one.
@@ -223,32 +269,13 @@ impl Router {
         }
         false
     }
+}
 
-    /// Ends a transaction that has only read its drafts, once their leaders have confirmed them.
-    pub(super) fn confirm(&mut self, handle: TxnHandle, shard_count: u32) {
-        if self.has_main_step(handle) {
-            return;
-        }
-        let Some(txn) = self.txns.get_mut(&handle) else { return };
-        let moment: Option<Moment> = txn.drafts.moment();
-        // The reads are those of the last moment, unless one of them has seen a value that is gone by then.
-        if txn.has_seen_expired(moment) {
-            return self.fail(handle, CallError::Aborted(AbortReason::GivenUp));
-        }
-        // So the leaders need not abort it for an expiry after that moment.
-        txn.until = None;
-        // A draft may come from a deposed leader. The first call asks the leaders; the second follows their replies.
-        let mut is_confirmed: bool = core::mem::replace(&mut txn.drafts.is_confirming, true);
-        planted!(DraftsUnconfirmed, is_confirmed = true);
-        if is_confirmed {
-            self.roll_back(handle);
-            self.end_call(handle, Ok(Answer::Committed { commit_ts: None }));
-            return self.end(handle);
-        }
-        for (shard, mut part) in txn.parts(shard_count) {
-            let (key, ops) = (part.reads.swap_remove(0), alloc::vec![Op::Key(KeyOp::Kind)]);
-            let run = Run { key, earlier: Script::default(), ops, moment };
-            self.send_own_step(handle, shard, TxnRequest::Run(run.into()));
-        }
+/// What a get finds in the stored row of a key; none if that depends on the time, on further rows or on the type.
+fn plain_read((version, datum): Newest) -> Option<Option<Found>> {
+    match datum {
+        None => Some(None),
+        Some(Datum::String(string)) => Some(Some(Found { version, value: Value::String(string) })),
+        Some(Datum::Record(_)) => None,
     }
 }

@@ -4,6 +4,7 @@
 //! result is the answer of the call, and commits. Like a batch it is tried again if it is aborted.
 
 use core::mem;
+use core::time::Duration;
 
 use kv_types::id::Timestamp;
 use kv_types::op::{WriteOp, WriteResult};
@@ -31,10 +32,12 @@ impl Router {
     /// Begins an attempt of such a write.
     pub(super) fn advance_rerun(&mut self, call: CallId) {
         self.set_stage(call, Stage::Parked);
-        // It has the age of its call, so it gives way to none that came later.
-        let handle: TxnHandle = self.begin_aged(Age(call.0));
-        self.jobs.get_mut(&call).into_iter().for_each(|job| job.attempt = Some(handle));
-        self.txns.get_mut(&handle).into_iter().for_each(|txn| txn.call = Some(call));
+        let Some(job) = self.jobs.get(&call) else { return };
+        // The call brings no age, and the router has no wall clock but that of the cluster.
+        let (opened_ts, opened_at) = self.clock;
+        let unix_time =
+            Duration::from_millis(opened_ts.millis()) + job.called_at.saturating_since(opened_at);
+        let handle: TxnHandle = self.begin_attempt(call, Age::from_unix_time(unix_time));
         self.watch(handle);
         self.advance(call);
     }

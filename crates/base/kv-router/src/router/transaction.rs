@@ -18,11 +18,12 @@ use kv_types::time::Instant;
 use kv_types::txn::{AbortReason, Age, Grant, LockMode, TxnId};
 use kv_types::wire::{TxnReply, TxnRequest};
 
+use super::confirming::{depends_on_unconfirmed_reads, released};
 use super::rerun::first_step;
 use super::{NEVER, Router};
 use crate::job::{Goal, Stage};
 use crate::transaction::{Phase, Step, Transaction};
-use crate::{Answer, Call, CallError, CallId, TxnHandle, TxnOp};
+use crate::{Answer, Call, CallError, CallId, TxnHandle, TxnOp, TxnOptions};
 
 /// Time between two beats, which tell a shard that a transaction with locks there is alive. Locks
 /// expire after three missing beats.
@@ -41,24 +42,25 @@ impl Router {
     /// reason than [`CallError::NoTransaction`]. After 60 s without a step it is rolled back, and
     /// the next step fails with [`AbortReason::TooOld`].
     pub fn begin(&mut self, now: Instant, age: Age) -> TxnHandle {
+        self.begin_with(now, TxnOptions::new(age))
+    }
+
+    /// Like [`Router::begin`], with options.
+    pub fn begin_with(&mut self, now: Instant, mut options: TxnOptions) -> TxnHandle {
+        planted!(RetryLosesElapsedTime, options.elapsed = Duration::ZERO);
         self.now = self.now.max(now);
-        self.begin_aged(age)
+        self.last_txn += 1;
+        let handle = TxnHandle(self.last_txn);
+        let watch = self.add_job(Goal::Watch(handle), NEVER);
+        self.txns.insert(handle, Transaction::new(options, self.now, watch, self.now + IDLE_MAX));
+        self.watch(handle);
+        handle
     }
 
     /// Keeps the values that a transaction writes from expiring within it, as in a script of Redis. Stored values need
     /// no such rule: a transaction that has seen one is aborted if it expires before the commit.
     pub fn stop_time(&mut self, handle: TxnHandle) {
         self.txns.get_mut(&handle).into_iter().for_each(|txn| txn.is_time_stopped = true);
-    }
-
-    /// Begins a transaction at the present time of the router.
-    pub(super) fn begin_aged(&mut self, age: Age) -> TxnHandle {
-        self.last_txn += 1;
-        let handle = TxnHandle(self.last_txn);
-        let watch = self.add_job(Goal::Watch(handle), NEVER);
-        self.txns.insert(handle, Transaction::new(age, watch, self.now + IDLE_MAX));
-        self.watch(handle);
-        handle
     }
 
     /// Starts a step that the user has called.
@@ -91,6 +93,9 @@ impl Router {
 
     /// Takes the next action of a step, unless it waits for an answer.
     pub(super) fn advance_step(&mut self, handle: TxnHandle, op: TxnOp) {
+        if self.txns.get(&handle).is_some_and(|txn| txn.withheld.is_some()) {
+            return self.commit(handle);
+        }
         match op {
             TxnOp::Get { key } => self.read(handle, key, LockMode::Shared),
             TxnOp::GetForUpdate { key } => self.read(handle, key, LockMode::Exclusive),
@@ -100,6 +105,8 @@ impl Router {
             TxnOp::Select(select) => self.select_locking(handle, select),
             TxnOp::Run { key, ops } => self.try_out(handle, key, ops),
             TxnOp::Lock { keys, wall } => self.lock_all(handle, &keys, wall),
+            TxnOp::Prefetch { keys } => self.follow_plan(handle, &keys, true),
+            TxnOp::Discard => self.discard(handle, Ok(Answer::RolledBack)),
             TxnOp::IgnoreExpiry(ignores) => self.ignore_expiry(handle, ignores),
             TxnOp::Remove { key } => self.remove(handle, key),
             TxnOp::Commit => self.commit(handle),
@@ -180,6 +187,7 @@ impl Router {
             | TxnRequest::Select(_)
             | TxnRequest::Scan { .. }
             | TxnRequest::Prepare { .. }
+            | TxnRequest::Confirm
             | TxnRequest::Commit { .. } => NEVER,
             TxnRequest::Beat => self.now + BEAT_INTERVAL,
             TxnRequest::Rollback => self.now + ROLLBACK_TIME_MAX,
@@ -194,6 +202,8 @@ impl Router {
             handle,
             txn: id,
             age: txn.age,
+            began_at: txn.began_at,
+            defers_confirmation: txn.defers_confirmation,
             shard,
             grant,
             request,
@@ -221,6 +231,7 @@ impl Router {
             | TxnRequest::Select(_)
             | TxnRequest::Scan { .. }
             | TxnRequest::Prepare { .. }
+            | TxnRequest::Confirm
             | TxnRequest::Commit { .. } => true,
             TxnRequest::Beat => false,
             TxnRequest::Rollback => job.sent_count < ROLLBACK_ATTEMPTS_MAX,
@@ -279,6 +290,10 @@ impl Router {
             (TxnRequest::Commit { .. }, TxnReply::Committed { commit_ts }) => {
                 self.on_committed(handle, commit_ts);
             }
+            (TxnRequest::Confirm, TxnReply::Alive) => {
+                self.drop_step(id);
+                self.end_if_confirmed(handle);
+            }
             (TxnRequest::Rollback, _) | (TxnRequest::Beat, TxnReply::Alive) => self.drop_step(id),
             (request, TxnReply::Aborted(reason)) => {
                 // If the router itself settled the commit, the transaction had waited for a lock,
@@ -302,7 +317,7 @@ impl Router {
                 TxnReply::Waiting { grant },
             ) => self.on_waiting(id, grant),
             // These do not answer the request, and are ignored.
-            (TxnRequest::Beat, TxnReply::Waiting { .. })
+            (TxnRequest::Beat | TxnRequest::Confirm, TxnReply::Waiting { .. })
             | (
                 TxnRequest::Lock { .. }
                 | TxnRequest::Run(_)
@@ -311,6 +326,7 @@ impl Router {
                 | TxnRequest::Scan { .. }
                 | TxnRequest::Prepare { .. }
                 | TxnRequest::Commit { .. }
+                | TxnRequest::Confirm
                 | TxnRequest::Beat,
                 TxnReply::Locked { .. }
                 | TxnReply::Scanned { .. }
@@ -431,6 +447,9 @@ impl Router {
     /// Ends a transaction that was certainly not committed, and its call if one waits for its
     /// answer.
     pub(super) fn fail(&mut self, handle: TxnHandle, error: CallError) {
+        if self.txns.get(&handle).is_some_and(|txn| depends_on_unconfirmed_reads(txn, &error)) {
+            return self.discard(handle, Err(error));
+        }
         self.roll_back(handle);
         self.end_call(handle, Err(error));
         self.end(handle);
@@ -453,7 +472,8 @@ impl Router {
 
     /// Answers the call that waits. The transaction goes on.
     pub(super) fn end_call(&mut self, handle: TxnHandle, result: Result<Answer, CallError>) {
-        let Some(result) = self.after_step(handle, result) else { return };
+        let withheld = self.txns.get_mut(&handle).and_then(|txn| txn.withheld.take());
+        let Some(result) = self.after_step(handle, released(withheld, result)) else { return };
         let idle_until = self.now + IDLE_MAX;
         let Some(txn) = self.txns.get_mut(&handle) else {
             return;
@@ -479,7 +499,7 @@ impl Router {
         txn.request.into_iter().for_each(|request| self.ids.end(request));
     }
 
-    fn drop_steps(&mut self, handle: TxnHandle) {
+    pub(super) fn drop_steps(&mut self, handle: TxnHandle) {
         let Some(txn) = self.txns.get_mut(&handle) else {
             return;
         };
@@ -522,7 +542,9 @@ impl Router {
             txn.forget_content();
             let reason = match &txn.phase {
                 Phase::Aborted(reason) => reason.clone(),
-                Phase::Open | Phase::Preparing { .. } | Phase::Committing => AbortReason::TooOld,
+                Phase::Open | Phase::Preparing { .. } | Phase::Confirming | Phase::Committing => {
+                    AbortReason::TooOld
+                }
             };
             return self.abort(handle, reason);
         }

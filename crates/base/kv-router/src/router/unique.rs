@@ -236,7 +236,7 @@ impl Router {
         self.send_step(handle, shard, request);
     }
 
-    /// Takes the answer about a field or a chunked string, or a confirmation.
+    /// Takes the answer about a field or a chunked string.
     pub(super) fn on_field(&mut self, handle: TxnHandle, run: Run, done: Done) {
         if let (Some(txn), [Op::String(StringOp::Get)]) = (self.txns.get_mut(&handle), &run.ops[..])
         {

@@ -58,10 +58,10 @@ fn batch_on_three_shards_is_one_round_of_prepares_and_one_commit() {
     let call = start(&mut harness, over_three_shards());
     let prepares = harness.take_steps();
     assert!(prepares.iter().all(is_prepare), "{prepares:?}");
-    assert_eq!(prepares.iter().map(|sent| sent.shard.0).collect::<Vec<_>>(), [2, 3]);
+    assert_eq!(prepares.iter().map(|sent| sent.shard.0).collect::<Vec<_>>(), [1, 2]);
     prepares.iter().for_each(|prepare| harness.answer(prepare, good_reply(prepare)));
     let commit = harness.only_step();
-    assert!(is_commit(&commit) && commit.shard == ShardId(1), "the first write is the anchor's");
+    assert!(is_commit(&commit) && commit.shard == ShardId(3), "the highest shard is the anchor");
     harness.answer(&commit, good_reply(&commit));
     assert_eq!(harness.result(call), committed());
     harness.assert_idle();
@@ -82,7 +82,7 @@ fn aborted_batch_is_tried_again_as_another_transaction_of_the_same_age() {
         let reason = match attempt {
             0 => deadlock(&prepares[1]),
             1 => AbortReason::LockTimeout,
-            2 => AbortReason::LocksLost { shard: ShardId(3) },
+            2 => AbortReason::LocksLost { shard: ShardId(2) },
             _ => {
                 harness.answer(&prepares[1], good_reply(&prepares[1]));
                 break;
@@ -91,7 +91,7 @@ fn aborted_batch_is_tried_again_as_another_transaction_of_the_same_age() {
         let before = harness.now;
         harness.answer(&prepares[1], TxnReply::Aborted(reason));
         assert!(!harness.done.contains_key(&call));
-        assert_eq!(harness.rolled_back(), [2], "who has prepared is told");
+        assert_eq!(harness.rolled_back(), [1], "who has prepared is told");
         harness.wait();
         assert!(harness.now > before, "there is a pause");
     }

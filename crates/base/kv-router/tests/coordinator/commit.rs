@@ -7,7 +7,7 @@ use kv_types::id::{NodeId, ShardId, Timestamp};
 use kv_types::op::Value;
 use kv_types::time::Instant;
 use kv_types::txn::{AbortReason, Grant, TxnWrite};
-use kv_types::wire::{Refusal, TxnReply, TxnRequest};
+use kv_types::wire::{ClientReply, Refusal, TxnReply, TxnRequest};
 
 use super::fixtures::*;
 use crate::harness::*;
@@ -78,12 +78,17 @@ fn transaction_that_did_nothing_needs_no_node() {
 }
 
 #[test]
-fn shards_that_were_only_read_take_part_and_the_first_one_decides() {
+fn reads_are_confirmed_through_the_logs_if_a_leader_is_of_an_older_release() {
     let mut harness = Harness::for_transactions();
     let txn = harness.begin();
     harness.step(txn, get(2)).unwrap();
     harness.step(txn, get(1)).unwrap();
     let call = harness.start(txn, TxnOp::Commit);
+    let confirms = harness.take_steps();
+    assert!(confirms.len() == 2 && confirms.iter().all(|sent| sent.step == TxnRequest::Confirm));
+    harness.answer(&confirms[0], TxnReply::Alive);
+    let refusal = confirms[1].body.clone().for_version(11).unwrap_err();
+    harness.reply(&confirms[1], ClientReply::Refused(refusal));
     let prepare = harness.only_step();
     assert!(is_prepare(&prepare) && prepare.shard == ShardId(1), "{prepare:?}");
     harness.answer(&prepare, good_reply(&prepare));
@@ -284,4 +289,18 @@ fn no_step_disturbs_a_commit_that_was_sent() {
     harness.answer(&commit, good_reply(&commit));
     assert!(harness.result(call).is_ok());
     harness.assert_idle();
+}
+
+#[test]
+fn a_read_of_an_expiring_value_needs_a_commit_timestamp() {
+    let mut harness = Harness::for_transactions();
+    let txn = harness.begin();
+    let call = harness.start(txn, get(1));
+    let lock = harness.only_step();
+    let reply = good_reply(&lock);
+    harness.reply(&lock, ClientReply::TxnUntil(reply, 500));
+    harness.result(call).unwrap();
+    harness.start(txn, TxnOp::Commit);
+    let commit = harness.only_step();
+    assert!(is_commit(&commit) && commit.until == Some(500), "{commit:?}");
 }

@@ -39,7 +39,7 @@ fn rows_of_a_deposed_leader_do_not_count() {
     let txn: TxnHandle = reader(&mut harness);
     let call = harness.start(txn, TxnOp::Commit);
     let question: Step = harness.only_step();
-    assert!(matches!(question.step, TxnRequest::Run(_)) && question.grant == Some(Grant(5)));
+    assert!(question.step == TxnRequest::Confirm && question.grant == Some(Grant(5)));
     harness.answer(&question, TxnReply::Aborted(AbortReason::LocksLost { shard: question.shard }));
     assert_eq!(
         harness.result(call),

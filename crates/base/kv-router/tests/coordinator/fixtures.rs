@@ -37,6 +37,10 @@ impl Step {
                 assert_eq!(age, AGE);
                 (shard, txn, grant, step, None)
             }
+            ClientRequest::TxnWith(with) => {
+                assert_eq!(with.age, AGE);
+                (with.shard, with.txn, with.grant, with.step, with.until)
+            }
             ClientRequest::Outcome { .. } => return None,
             other => panic!("unexpected request {other:?}"),
         };
@@ -87,7 +91,7 @@ pub(crate) fn good_reply(sent: &Step) -> TxnReply {
             unreachable!("the tests answer typed steps themselves")
         }
         TxnRequest::Scan { .. } => TxnReply::Scanned { grant: Grant(5), page: Page::default() },
-        TxnRequest::Beat => TxnReply::Alive,
+        TxnRequest::Beat | TxnRequest::Confirm => TxnReply::Alive,
         TxnRequest::Rollback => TxnReply::RolledBack,
         TxnRequest::Prepare { .. } => {
             let min_commit = Timestamp(MIN_COMMITS[sent.shard.0 as usize]);

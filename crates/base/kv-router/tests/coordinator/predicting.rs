@@ -47,11 +47,12 @@ fn put(
                 ("write", ClientReply::Written(WriteResult::Put { version: VERSION }))
             }
             ClientRequest::Select { .. } => ("probe", probed.clone()),
-            ClientRequest::TxnChecked { step, .. } => match &**step {
+            ClientRequest::TxnWith(with) => match &with.step {
                 TxnRequest::Lock { .. } => ("claim", ClientReply::Txn(locked())),
                 TxnRequest::Commit { .. } => {
                     ("commit", ClientReply::Txn(TxnReply::Committed { commit_ts: VERSION }))
                 }
+                TxnRequest::Confirm => ("confirm", ClientReply::Txn(TxnReply::Alive)),
                 TxnRequest::Rollback => ("rollback", ClientReply::Txn(TxnReply::RolledBack)),
                 other => panic!("unexpected step {other:?}"),
             },
@@ -105,7 +106,9 @@ fn a_put_that_keeps_its_value_succeeds_whatever_the_probe_finds() {
     ];
     for probed in replies {
         let mut harness = with_streak();
-        let requests = put(&mut harness, DOCUMENT, false, probed.clone());
+        let mut requests = put(&mut harness, DOCUMENT, false, probed.clone());
+        // A duplicate is an error, and the locks are confirmed before any error is believed.
+        requests.retain(|request| *request != "confirm");
         assert_eq!(requests, ["claim", "probe", "write", "rollback"], "{probed:?}");
         assert_eq!(put_new(&mut harness), REJECTED, "the streak has ended");
     }

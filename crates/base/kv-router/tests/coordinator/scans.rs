@@ -1,7 +1,7 @@
 //! Scans: how the parts of shards are merged, and what the transaction itself writes over them.
 
 use kv_router::{Answer, CallError, TxnHandle, TxnOp};
-use kv_types::id::ShardId;
+use kv_types::id::{ShardId, Timestamp};
 use kv_types::op::{Found, Key, KeyRange, Page, PageLimit, Row, Value};
 use kv_types::ring;
 use kv_types::txn::{AbortReason, Grant, RANGES_PER_SHARD_MAX, VERSION_BUFFERED};
@@ -75,6 +75,7 @@ fn every_shard_is_asked_once_and_takes_part() {
     }
     assert_eq!(harness.result(call), Ok(Answer::Page(Page { rows: all_rows(), next: None })));
 
+    harness.step(txn, put(1)).unwrap();
     let call = harness.start(txn, TxnOp::Commit);
     let prepares = harness.take_steps();
     let asked: Vec<_> = prepares.iter().map(|sent| (sent.shard.0, sent.grant)).collect();
@@ -90,7 +91,7 @@ fn every_shard_is_asked_once_and_takes_part() {
     assert_eq!(part.ranges, [KeyRange::prefix("key")]);
     assert_eq!(participants, &[ShardId(2), ShardId(3)]);
     harness.answer(&commit, good_reply(&commit));
-    assert_eq!(harness.result(call), Ok(Answer::Committed { commit_ts: None }));
+    assert_eq!(harness.result(call), Ok(Answer::Committed { commit_ts: Some(Timestamp(90)) }));
     harness.assert_idle();
 }
 
@@ -185,6 +186,7 @@ fn what_the_shards_have_locked_is_what_takes_part() {
         harness.answer(&sent, scanned(Vec::new(), None));
     }
     assert!(harness.result(call).is_ok());
+    harness.step(txn, put(1)).unwrap();
     harness.start(txn, TxnOp::Commit);
     let prepares = harness.take_steps();
     assert_eq!(prepares.len(), 2);
@@ -215,6 +217,7 @@ fn shard_that_is_out_is_waited_for_when_the_page_is_full() {
     harness.answer(&asked[1], scanned(Vec::new(), None));
     let page = Page { rows, next: Some(far.clone()) };
     assert_eq!(harness.result(call), Ok(Answer::Page(page)));
+    harness.step(txn, put(1)).unwrap();
     harness.start(txn, TxnOp::Commit);
     let prepares = harness.take_steps();
     let TxnRequest::Prepare { part, .. } = &prepares[0].step else { panic!("{prepares:?}") };

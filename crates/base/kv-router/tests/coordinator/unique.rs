@@ -63,6 +63,7 @@ impl Leader {
             }
             ClientRequest::Txn { step, .. } => (step, false),
             ClientRequest::TxnChecked { step, .. } => (step, true),
+            ClientRequest::TxnWith(with) => (&with.step, with.checked > 0),
             other => panic!("unexpected request {other:?}"),
         };
         ClientReply::Txn(match step {

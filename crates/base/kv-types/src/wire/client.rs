@@ -7,6 +7,7 @@ use alloc::vec::Vec;
 use serde::{Deserialize, Serialize};
 
 use super::refusal::Refusal;
+use super::txn_step::TxnStep;
 use crate::access::AccessView;
 use crate::cluster::{ClusterMap, ClusterRecord};
 use crate::id::{
@@ -304,6 +305,8 @@ pub enum ClientRequest {
         /// As in [`Self::Select`].
         is_issued: bool,
     },
+    /// [`Self::Txn`] with all of its options. Since version 12.
+    TxnWith(Box<TxnStep>),
 }
 
 /// Freshness that the answer of a replica must have.
@@ -379,6 +382,9 @@ pub enum TxnRequest {
     /// so the rows count only once a later step has succeeded under the same grant. Answered by [`TxnReply::Fetched`],
     /// [`TxnReply::Busy`] or [`TxnReply::Aborted`]. Since version 10.
     Fetch(Box<Fetch>),
+    /// Checks that the transaction still has its locks here, and then that this node still leads the shard. Changes
+    /// nothing. Answered by [`TxnReply::Alive`] or [`TxnReply::Aborted`]. Since version 12.
+    Confirm,
 }
 
 /// The answer to a step of a transaction.

@@ -25,6 +25,7 @@ mod peer;
 mod refusal;
 mod sharing;
 pub(crate) mod snapshot;
+mod txn_step;
 mod unknown;
 mod versions;
 
@@ -49,6 +50,7 @@ pub use peer::{
 };
 pub use refusal::{Refusal, RefusalClass};
 pub use sharing::RequestPacker;
+pub use txn_step::TxnStep;
 pub use unknown::{Received, Unknown, receive};
 pub use versions::{
     VERSION_ACCESS_EXTRAS, VERSION_FIRST, VERSION_LOGINS, VERSION_NEWEST, VERSION_PROBES,

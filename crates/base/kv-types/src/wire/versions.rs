@@ -78,6 +78,7 @@ impl TxnRequest {
             Self::Run(_) => VERSION_LEVELS,
             Self::Fetch(_) => VERSION_RUNS,
             Self::Select(select) => version_of(select.level()),
+            Self::Confirm => VERSION_FEWER_ROUNDS,
         }
     }
 }
@@ -88,6 +89,7 @@ impl ClientRequest {
             Self::Txn { step, .. } => step.since(),
             Self::TxnUntil { step, .. } => step.since().max(VERSION_LEVELS),
             Self::TxnChecked { step, .. } => step.since().max(VERSION_RUNS),
+            Self::TxnWith(with) => with.step.since().max(VERSION_FEWER_ROUNDS),
             Self::Select { select, .. } => version_of(select.level()),
             Self::Schema | Self::Access | Self::Changes { .. } => VERSION_RUNS,
             Self::ReadMany { .. } | Self::Inspect { .. } => VERSION_BATCHES,
@@ -125,6 +127,9 @@ impl ClientRequest {
     pub fn for_version(self, version: u8) -> Result<Self, Refusal> {
         if self.since() <= version {
             return Ok(self);
+        }
+        if let Self::TxnWith(with) = self {
+            return with.without_hints().for_version(version);
         }
         if self == Self::Report {
             return Ok(Self::Status);

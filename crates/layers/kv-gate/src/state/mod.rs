@@ -266,6 +266,10 @@ impl Host for State {
         self.outputs.push_back(Output::Send { to, request, time_left });
     }
 
+    fn unix_time(&mut self) -> Duration {
+        self.unix_time
+    }
+
     fn on_done(&mut self, task: TaskId, result: &CallResult) {
         let Some(client) = self.clients.get_mut(&ClientId(task.0)) else { return };
         let bytes: usize = match result {

@@ -173,6 +173,8 @@ impl World {
     }
 
     fn on_request(&mut self, RequestFrame { correlation, body }: RequestFrame) {
+        // The elapsed time of a transaction does not matter here.
+        let body = body.clone().for_version(11).unwrap_or(body);
         if let ClientRequest::Txn { age, .. } = &body {
             self.last_age = age.0;
         }

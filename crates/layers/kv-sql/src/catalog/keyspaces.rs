@@ -8,8 +8,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use kv_router::{Call, CallError, TxnHandle, TxnOp};
-use kv_task::{Handle, Store, StoreError as _, answer, catalog};
+use kv_router::{Call, CallError};
+use kv_task::{Attempts, Handle, Store, StoreError as _, Transaction, answer, catalog, transact};
 use kv_types::id::{KeyspaceId, Timestamp};
 use kv_types::keyspace::{Catalog, KeyspaceChange, SYSTEM_NAMES};
 use kv_types::op::{Key, KeyRange, Page, PageLimit, Row, Value};
@@ -269,23 +269,23 @@ impl Definitions {
             }
         }
         writes.retain(|key, new| self.stored.get(key).map(|(_, old)| old) != *new);
-        // A step that fails ends the transaction.
-        let txn: TxnHandle = store.begin(store.age()).await?;
-        let step = |op: TxnOp| store.call(Call::Txn { txn, op });
-        for (key, new) in writes {
-            let found = answer::found(step(TxnOp::GetForUpdate { key: key.clone() }).await?);
-            if found.map(|found| found.version)
-                != self.stored.get(&key).map(|(version, _)| *version)
-            {
-                store.abandon(txn);
-                return Ok(false);
+        let writes = &writes;
+        let save = |txn: Transaction<S>| async move {
+            for key in writes.keys() {
+                let version = txn.get_for_update(key.clone()).await?.map(|found| found.version);
+                if version != self.stored.get(key).map(|(version, _)| *version) {
+                    return Ok(false);
+                }
             }
-            step(match new.cloned() {
-                Some(value) => TxnOp::Put { key, value },
-                None => TxnOp::Delete { key },
-            })
-            .await?;
-        }
-        step(TxnOp::Commit).await.map(|_| true)
+            for (key, new) in writes {
+                match new {
+                    Some(value) => txn.put(key.clone(), Value::clone(value)).await?,
+                    None => txn.delete(key.clone()).await?,
+                }
+            }
+            Ok::<_, S::Error>(true)
+        };
+        let (is_saved, _) = transact(store, Attempts::new(store, store.time_limit()), save).await?;
+        Ok(is_saved)
     }
 }

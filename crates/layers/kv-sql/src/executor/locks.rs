@@ -196,7 +196,7 @@ impl<'a, S: Store> Locks<'a, S> {
     }
 
     fn view(&self) -> View {
-        View::In { txn: self.txn.handle, will_write: true }
+        View::In { txn: self.txn.attempt.handle(), will_write: true }
     }
 }
 

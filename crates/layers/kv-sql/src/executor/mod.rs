@@ -193,7 +193,7 @@ impl<S: Store> Executor<'_, S> {
             Some(_) if will_write && !plan.ranges.is_empty() && planted!(PrefixUnlocked) => {
                 View::Now
             }
-            Some(txn) => View::In { txn: txn.handle, will_write },
+            Some(txn) => View::In { txn: txn.attempt.handle(), will_write },
             None => View::Now,
         };
         let written: Option<WriteSet> =

@@ -8,6 +8,7 @@ use std::io::Write;
 
 use bytes::Bytes;
 use kv_router::Call;
+use kv_task::answer::Description;
 use kv_task::{Handle, StoreError as _, answer, catalog, join_all, mismatch};
 use kv_types::feed::{Change, Feed, Position, Question};
 use kv_types::id::{KeyspaceId, ShardId, Timestamp};
@@ -216,24 +217,18 @@ impl<S: Handle> Snapshot<'_, S> {
             }
         }
         let ask = |op: KeyOp| cluster.run(&key, Op::Key(op), Some(at));
-        let Output::Ints(facts) = ask(KeyOp::Describe).await? else { mismatch() };
-        let [1, version, bytes, has_expiring_fields, ..] = facts[..] else {
+        let Some(Description { version, bytes, has_expiring_fields, .. }) =
+            answer::description(&ask(KeyOp::Describe).await?)
+        else {
             return Ok(Content::Gone);
         };
-        let (version, mut expires): (Timestamp, Option<u64>) =
-            (Timestamp(version.cast_unsigned()), None);
+        let mut expires: Option<u64> = None;
         if version != changed_at || change.expires.is_some() {
             let Output::Kind(found) = ask(KeyOp::Kind).await? else { mismatch() };
             let Output::Int(end) = ask(KeyOp::ExpiresAt).await? else { mismatch() };
             (kind, expires) = (found, end.try_into().ok());
         }
-        let head = Head {
-            kind,
-            expires,
-            has_expiring_fields: has_expiring_fields != 0,
-            bytes: bytes.cast_unsigned(),
-            string: None,
-        };
+        let head = Head { kind, expires, has_expiring_fields, bytes, string: None };
         if head.bytes > cluster.sizes.string_bytes.into() {
             return Ok(Content::Large(version, head));
         }

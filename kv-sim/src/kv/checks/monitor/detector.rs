@@ -8,7 +8,7 @@ use std::time::Duration;
 use kv_core::id::{NodeId, RequestHandle};
 use kv_core::time::Instant;
 use kv_core::txn::TxnId;
-use kv_core::wire::{ClientRequest, PeerMessage, TxnMessage};
+use kv_core::wire::{ClientRequest, PeerMessage, TxnMessage, Wait};
 
 use super::rule::Verdict;
 
@@ -26,6 +26,8 @@ pub(super) struct Detector {
     reports: BTreeMap<(TxnId, TxnId), BTreeSet<u64>>,
     /// The last answer of this node, if it had waits.
     answered_at: Option<Instant>,
+    /// The waits that it has sent last.
+    answer: Vec<Wait>,
     /// The open steps at this node, and the count of polls at which each transaction's last one ended.
     steps: BTreeMap<RequestHandle, TxnId>,
     stepped: BTreeMap<TxnId, u64>,
@@ -38,6 +40,8 @@ impl Detector {
         | ClientRequest::TxnChecked { txn, .. } = body
         {
             self.steps.insert(handle, *txn);
+        } else if let ClientRequest::TxnWith(step) = body {
+            self.steps.insert(handle, step.txn);
         }
     }
 
@@ -55,9 +59,11 @@ impl Detector {
     pub(super) fn on_received(&mut self, from: NodeId, message: &PeerMessage) {
         if let PeerMessage::Txn(TxnMessage::Waits { poll, waits }) = message {
             self.poll.2.retain(|node| (*node, *poll) != (from, self.poll.0));
-            waits.iter().for_each(|wait| {
-                _ = self.reports.entry((wait.waiter, wait.holder)).or_default().insert(*poll)
-            });
+            for wait in waits {
+                // An unsolicited report answers no poll.
+                let polls = self.reports.entry((wait.waiter, wait.holder)).or_default();
+                polls.extend((*poll > 0).then_some(*poll));
+            }
         }
     }
 
@@ -87,17 +93,19 @@ impl Detector {
             PeerMessage::Txn(TxnMessage::Poll { .. }) if now == self.poll.1 => {
                 _ = self.poll.2.insert(to)
             }
-            PeerMessage::Txn(TxnMessage::Waits { poll: 0, .. }) => {
+            PeerMessage::Txn(TxnMessage::Waits { poll: 0, waits }) => {
+                let is_new: bool = *waits != std::mem::replace(&mut self.answer, waits.clone());
                 let is_polled: bool =
                     self.answered_at.is_some_and(|at| at < now && now < at + POLLED);
                 require!(
                     Transactions,
-                    !is_polled,
-                    "sends an unsolicited lock wait report during a deadlock poll"
+                    !is_polled || is_new,
+                    "repeats its lock waits by itself during a deadlock poll"
                 );
             }
             PeerMessage::Txn(TxnMessage::Waits { waits, .. }) => {
-                self.answered_at = (!waits.is_empty()).then_some(now)
+                self.answered_at = (!waits.is_empty()).then_some(now);
+                self.answer.clone_from(waits);
             }
             PeerMessage::Txn(TxnMessage::Deadlock { cycle }) => {
                 let edges = cycle.iter().copied().zip(cycle.iter().copied().cycle().skip(1));

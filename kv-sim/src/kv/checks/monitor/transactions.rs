@@ -153,6 +153,8 @@ impl Transactions {
         | ClientRequest::TxnChecked { txn, age, .. } = request
         {
             self.ages.entry(*txn).or_insert(*age);
+        } else if let ClientRequest::TxnWith(step) = request {
+            self.ages.entry(step.txn).or_insert(step.age);
         }
     }
 

@@ -2,9 +2,10 @@
 
 use kv_core::client::TxnOp;
 use kv_core::op::{Found, Key, Page, Value};
+use kv_core::txn::VERSION_BUFFERED;
 
 use super::scan::LockingScan;
-use super::transaction::{Op, Transaction};
+use super::transaction::{Op, Transaction, TxnEnd};
 use super::values::{self, BALANCE_FIRST, LENGTH_MAX};
 
 /// An attempt under way.
@@ -13,6 +14,8 @@ pub(crate) struct Attempt {
     pub(crate) transaction: Transaction,
     /// The scan with which it begins, until that is done.
     scan: Option<LockingScan>,
+    /// True until it has asked for all its exclusive locks at once, if it does so.
+    pub(super) prefetches: bool,
     /// The next operation.
     next: usize,
     /// Results of its reads, in order.
@@ -31,7 +34,7 @@ enum Step {
 impl Attempt {
     pub(crate) fn new(transaction: Transaction) -> Self {
         let scan = LockingScan::new(&transaction);
-        Self { transaction, scan, next: 0, found: Vec::new() }
+        Self { transaction, scan, prefetches: false, next: 0, found: Vec::new() }
     }
 
     /// Takes a page of the scan.
@@ -47,6 +50,10 @@ impl Attempt {
         if let Some(scan) = &self.scan {
             return scan.op();
         }
+        if std::mem::take(&mut self.prefetches) {
+            let locks = self.transaction.ops.iter().filter(|op| matches!(op, Op::Lock { .. }));
+            return TxnOp::Prefetch { keys: locks.map(|op| op.key().clone()).collect() };
+        }
         while let Some(op) = self.transaction.ops.get(self.next) {
             self.next += 1;
             match self.step(op) {
@@ -55,7 +62,14 @@ impl Attempt {
                 Step::GiveUp => return TxnOp::Rollback,
             }
         }
-        if self.transaction.rolls_back { TxnOp::Rollback } else { TxnOp::Commit }
+        if self.transaction.rolls_back { TxnOp::Discard } else { TxnOp::Commit }
+    }
+
+    /// The end of an attempt that was discarded, as the history has it: see [`Transaction::stored_reads`].
+    pub(crate) fn discarded(&mut self) -> TxnEnd {
+        let mut found = std::mem::take(&mut self.found);
+        found.retain(|found| found.as_ref().is_none_or(|found| found.version != VERSION_BUFFERED));
+        TxnEnd::Committed { found, commit_ts: None, at: None }
     }
 
     fn step(&self, op: &Op) -> Step {

@@ -1,5 +1,8 @@
 //! A client that runs transactions, one at a time.
 //!
+//! Like `transact`, it has its reads confirmed at the end. Under faults every fourth client has each read confirmed
+//! instead, as after a plain `begin`.
+//!
 //! An aborted transaction is begun again with the same age, up to a limit. After any other failure
 //! it is rolled back and given up; only a commit without an answer leaves its effect open. Half of
 //! the time the client then asks for the outcome, and the history treats the answer like that of
@@ -7,12 +10,12 @@
 
 use std::time::Duration;
 
-use kv_core::client::{Answer, Call, CallError, TxnHandle, TxnOp};
+use kv_core::client::{Answer, Call, CallError, TxnHandle, TxnOp, TxnOptions};
 use kv_core::op::{Found, WriteOp, WriteResult};
 use kv_core::time::Instant;
-use kv_core::txn::{AbortReason, Age, TxnOutcome};
+use kv_core::txn::{AbortReason, TxnOutcome};
 use kv_core::wire::Refusal;
-use kv_task::{CallResult, Store as _};
+use kv_task::{Attempts, CallResult, Store as _};
 
 use super::attempt::Attempt;
 use super::plan::{Plan, Planned};
@@ -34,6 +37,9 @@ const BACKOFF: Duration = Duration::from_millis(20);
 /// Rate of commits without an answer whose outcome is asked for, in a million.
 const ASK_RATE: u32 = 500_000;
 
+/// Rate of attempts under faults that first prefetch the keys that they lock exclusively, in a million.
+const PREFETCH_RATE: u32 = 200_000;
+
 /// Consequence of an answer.
 #[derive(Debug)]
 pub(crate) enum Next {
@@ -47,10 +53,21 @@ pub(crate) enum Next {
 pub(super) fn spawn(scenario: &Scenario, boot: &Boot, plan: Box<dyn Plan>) -> Box<dyn Caller> {
     let share = Share::new(scenario, boot);
     let setup = Setup { measures_calls: false, ..Setup::recorded(scenario, &share) };
+    let may_prefetch = !scenario.faults.is_empty() && !plan.orders_locks();
     let (planned, pace) = (Planned::new(scenario, boot, plan), Pace::new(scenario, boot, "pace"));
+    let defers_confirmation = scenario.faults.is_empty() || share.client % 4 != 3;
     setup.spawn(scenario, boot, |store| {
-        Transactions { store, planned, pace, process: share.client, share, is_in_doubt: false }
-            .run()
+        Transactions {
+            store,
+            planned,
+            pace,
+            process: share.client,
+            share,
+            defers_confirmation,
+            may_prefetch,
+            is_in_doubt: false,
+        }
+        .run()
     })
 }
 
@@ -62,6 +79,8 @@ struct Transactions {
     share: Share,
     /// Its number in the history, which changes after an unknown outcome.
     process: u64,
+    defers_confirmation: bool,
+    may_prefetch: bool,
     /// True once the current attempt has asked for its writes to take effect.
     is_in_doubt: bool,
 }
@@ -69,17 +88,17 @@ struct Transactions {
 impl Transactions {
     async fn run(mut self) {
         let mut pause: u64 = self.pace.pause();
-        // The transaction to begin again, with its age and the number of its attempts.
-        let mut aborted: Option<(Transaction, Age, u32)> = None;
+        // The transaction to begin again, with its rank and the number of its attempts.
+        let mut aborted: Option<(Transaction, Attempts, u32)> = None;
         while self.store.next_operation(pause, self.planned.stream()).await {
-            let (transaction, age, count): (Transaction, Age, u32) = match aborted.take() {
-                Some((transaction, age, count)) => {
-                    (self.planned.again(&transaction), age, count + 1)
+            let (transaction, rank, count): (Transaction, Attempts, u32) = match aborted.take() {
+                Some((transaction, rank, count)) => {
+                    (self.planned.again(&transaction), rank, count + 1)
                 }
-                None => (self.planned.next(), self.age(), 1),
+                None => (self.planned.next(), self.rank(), 1),
             };
-            let (is_committed, may_retry) = self.attempt(&transaction, age).await;
-            aborted = (may_retry && count < ATTEMPTS_MAX).then_some((transaction, age, count));
+            let (is_committed, may_retry) = self.attempt(&transaction, &rank).await;
+            aborted = (may_retry && count < ATTEMPTS_MAX).then_some((transaction, rank, count));
             let is_paced: bool = aborted.is_none() && self.pace.interval.is_some();
             pause = if is_committed || is_paced { self.pace.pause() } else { self.backoff(count) };
         }
@@ -88,7 +107,7 @@ impl Transactions {
         for transaction in last_work {
             loop {
                 let transaction: Transaction = self.planned.again(&transaction);
-                if self.attempt(&transaction, self.age()).await.0 {
+                if self.attempt(&transaction, &self.rank()).await.0 {
                     break;
                 }
                 let pause = Duration::from_nanos(self.backoff(1));
@@ -97,8 +116,9 @@ impl Transactions {
         }
     }
 
-    fn age(&self) -> Age {
-        Age(self.store.now().as_nanos())
+    /// The rank of a transaction that begins now. The client has its own rule for retries.
+    fn rank(&self) -> Attempts {
+        Attempts::new(&self.store, Duration::ZERO)
     }
 
     fn backoff(&mut self, attempt_count: u32) -> u64 {
@@ -106,16 +126,25 @@ impl Transactions {
     }
 
     /// Makes and records one attempt. Returns whether it has committed, and whether it may be begun again.
-    async fn attempt(&mut self, transaction: &Transaction, age: Age) -> (bool, bool) {
+    async fn attempt(&mut self, transaction: &Transaction, rank: &Attempts) -> (bool, bool) {
         let (store, process): (Store, u64) = (self.store.clone(), self.process);
-        let tell = |end: Option<TxnEnd>| {
+        let mut options: TxnOptions = rank.options(&store);
+        options.defers_confirmation = self.defers_confirmation;
+        let record = |transaction: &Transaction, end: Option<TxnEnd>| {
             tasks::tell(&store, TxnEvent { process, transaction: transaction.clone(), end });
         };
+        // Nobody may see the writes of a transaction that is discarded, but its reads count like any others.
+        let reads: Option<Transaction> = transaction.rolls_back.then(|| transaction.stored_reads());
+        if reads.is_some() {
+            record(transaction, None);
+            record(transaction, Some(TxnEnd::failed("rolled back")));
+        }
+        let tell = |end: Option<TxnEnd>| record(reads.as_ref().unwrap_or(transaction), end);
         let start: Duration = tasks::true_time(&store);
         self.is_in_doubt = false;
         tell(None);
         let (end, may_retry): (TxnEnd, bool) =
-            match store.until_crash(self.execute(transaction, age)).await {
+            match store.until_crash(self.execute(transaction, options)).await {
                 Some(result) => result,
                 None if self.is_in_doubt => (TxnEnd::Unknown, false),
                 None => (TxnEnd::failed("abandoned"), false),
@@ -132,10 +161,10 @@ impl Transactions {
     }
 
     /// Returns how the attempt has ended, and true if it may be begun again.
-    async fn execute(&mut self, transaction: &Transaction, age: Age) -> (TxnEnd, bool) {
+    async fn execute(&mut self, transaction: &Transaction, options: TxnOptions) -> (TxnEnd, bool) {
         let mut attempt = Attempt::new(transaction.clone());
         match transaction.style {
-            Style::Locking | Style::LockingScan => self.execute_locking(attempt, age).await,
+            Style::Locking | Style::LockingScan => self.execute_locking(attempt, options).await,
             Style::Plain => (self.execute_plain(attempt.next_op()).await, false),
             Style::Snapshot | Style::Scan => {
                 match snapshot::read(&self.store, transaction, &mut self.planned).await {
@@ -161,8 +190,13 @@ impl Transactions {
         end_of_plain(result)
     }
 
-    async fn execute_locking(&mut self, mut attempt: Attempt, age: Age) -> (TxnEnd, bool) {
-        let txn: TxnHandle = self.store.begin(age).await.expect("no node is asked");
+    async fn execute_locking(
+        &mut self,
+        mut attempt: Attempt,
+        options: TxnOptions,
+    ) -> (TxnEnd, bool) {
+        attempt.prefetches = self.may_prefetch && self.pace.rng.chance(PREFETCH_RATE);
+        let txn: TxnHandle = self.store.begin_with(options).await.expect("no node is asked");
         let (mut op, mut deadline): (TxnOp, Instant) = (attempt.next_op(), self.store.deadline());
         let mut has_written: bool = false;
         loop {
@@ -170,7 +204,7 @@ impl Transactions {
             let result: CallResult =
                 self.store.call_until(Call::Txn { txn, op: op.clone() }, deadline).await;
             self.see(&op, &result);
-            has_written |= matches!(result, Ok(Answer::Buffered));
+            has_written |= matches!(op, TxnOp::Put { .. } | TxnOp::Delete { .. });
             let then: Next = match result {
                 Err(CallError::UnknownOutcome { id: Some(id), .. })
                     if self.pace.rng.chance(ASK_RATE) =>
@@ -182,6 +216,7 @@ impl Transactions {
                     attempt.take_page(page);
                     Next::Continue
                 }
+                Ok(Answer::RolledBack) if op == TxnOp::Discard => Next::End(attempt.discarded()),
                 result => next(&op, result, &mut attempt.found),
             };
             match then {
@@ -214,6 +249,7 @@ pub(crate) fn next(
             Next::Continue
         }
         (TxnOp::Put { .. } | TxnOp::Delete { .. }, Ok(Answer::Buffered)) => Next::Continue,
+        (TxnOp::Prefetch { .. }, Ok(Answer::Buffered)) => Next::Continue,
         (TxnOp::Commit, Ok(Answer::Committed { commit_ts })) => {
             let found = std::mem::take(found);
             Next::End(TxnEnd::Committed { found, commit_ts, at: None })
@@ -225,7 +261,7 @@ pub(crate) fn next(
             let is_deadlock = matches!(error, CallError::Aborted(AbortReason::Deadlock { .. }));
             Next::Retry(TxnEnd::Failed { reason: error.to_string(), is_deadlock })
         }
-        (TxnOp::Commit | TxnOp::Rollback, Err(error)) => {
+        (TxnOp::Commit | TxnOp::Rollback | TxnOp::Discard, Err(error)) => {
             Next::End(TxnEnd::failed(error.to_string()))
         }
         // No commit was asked for, so it will never take effect; its locks are not needed.

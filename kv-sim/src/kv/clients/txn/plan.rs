@@ -21,6 +21,11 @@ pub(crate) trait Plan: Debug + Send {
     /// A transaction has read a key.
     fn see(&mut self, _key: &Key, _found: Option<&Found>) {}
 
+    /// Returns true if it relies on the order of its locks, which a prefetch would change.
+    fn orders_locks(&self) -> bool {
+        false
+    }
+
     /// The operations that write to a key of each shard at the end.
     fn final_write(&self, key: Key, value: u64) -> Vec<Op> {
         vec![Op::Write { key, value }]

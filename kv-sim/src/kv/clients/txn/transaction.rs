@@ -144,6 +144,19 @@ impl Transaction {
         }
     }
 
+    /// A transaction of those of its reads that do not see its own writes.
+    pub(super) fn stored_reads(&self) -> Self {
+        let is_stored_read = |(at, op): &(usize, &Op)| {
+            op.is_read()
+                && self.ops[..*at]
+                    .iter()
+                    .all(|earlier| earlier.is_read() || earlier.key() != op.key())
+        };
+        Self::new(
+            self.ops.iter().enumerate().filter(is_stored_read).map(|(_, op)| op.clone()).collect(),
+        )
+    }
+
     /// The keys that it writes to.
     pub(super) fn written(&self) -> impl Iterator<Item = &Key> {
         self.ops.iter().filter(|op| !op.is_read()).map(Op::key)

@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicI64, Ordering::Relaxed};
 use std::time::Duration;
 
 use kv_core::access::{Caller, Login};
-use kv_core::client::{Call, CallError, TxnHandle, TxnOp};
+use kv_core::client::{Call, CallError, TxnHandle, TxnOp, TxnOptions};
 use kv_core::id::{RequestId, SessionId, Timestamp};
 use kv_core::time::Instant;
 use kv_core::txn::{AbortReason, Age};
@@ -104,6 +104,14 @@ impl Store for Connection {
         self.store.begin(age).await
     }
 
+    async fn begin_with(&self, options: TxnOptions) -> Result<TxnHandle, CallError> {
+        self.store.begin_with(options).await
+    }
+
+    fn unix_time(&self) -> Duration {
+        self.store.unix_time()
+    }
+
     fn abandon(&self, txn: TxnHandle) {
         self.store.abandon(txn);
     }
@@ -129,10 +137,6 @@ impl Handle for Connection {
 
     fn quorum(&self) -> Option<u32> {
         None
-    }
-
-    fn age(&self) -> Age {
-        Age(self.now().as_nanos())
     }
 
     fn draw(&self) -> u64 {

@@ -82,7 +82,7 @@ impl Port {
         *due_at <= self.now
     }
 
-    pub(super) fn open(&mut self) -> ClientId {
+    pub(crate) fn open(&mut self) -> ClientId {
         self.gate.open("simulated:0".into())
     }
 

@@ -11,7 +11,7 @@ use kv_core::ring;
 use kv_core::tables::SortedMap;
 use kv_core::time::Instant;
 use kv_core::txn::{Age, Grant, LockMode, Part, TxnId, TxnWrite};
-use kv_core::wire::{ClientReply, ClientRequest, TxnReply, TxnRequest};
+use kv_core::wire::{ClientReply, ClientRequest, TxnReply, TxnRequest, TxnStep};
 use kv_task::Store as _;
 
 use super::Result;
@@ -24,13 +24,15 @@ use crate::scenario::Cluster;
 pub(super) const PROMPT: Duration = Duration::from_millis(150);
 const BEAT: Duration = Duration::from_secs(1);
 /// The interval at which answers are looked for.
-const LOOK: Duration = Duration::from_millis(20);
+pub(super) const LOOK: Duration = Duration::from_millis(20);
 
 /// A transaction, or a write of one key.
 #[derive(Debug)]
 pub(super) struct Party {
     pub(super) id: TxnId,
     pub(super) age: Age,
+    /// The time for which it claims to have run at each of its steps.
+    pub(super) elapsed: Duration,
     /// The shards that it has asked, with their grants.
     pub(super) grants: SortedMap<ShardId, Option<Grant>>,
     /// The step without an answer, and the number of its request.
@@ -139,6 +141,7 @@ impl Coordinator {
         self.parties.push(Party {
             id,
             age,
+            elapsed: Duration::ZERO,
             grants: SortedMap::new(),
             open: None,
             answer: None,
@@ -198,13 +201,26 @@ impl Coordinator {
     }
 
     fn transmit(&self, party: usize, shard: ShardId, step: TxnRequest) -> u64 {
-        let Party { id: txn, age, ref grants, .. } = self.parties[party];
+        let Party { id: txn, age, elapsed, ref grants, .. } = self.parties[party];
         let grant: Option<Grant> = grants.get(&shard).copied().flatten();
-        tasks::send(
-            &self.store,
-            self.leaders[&shard],
-            ClientRequest::Txn { shard, epoch: Epoch(1), txn, age, grant, step },
-        )
+        let step = TxnStep {
+            shard,
+            epoch: Epoch(1),
+            txn,
+            age,
+            grant,
+            step,
+            until: None,
+            checked: 0,
+            elapsed_micros: elapsed.as_micros() as u64,
+            defers_confirmation: false,
+        };
+        tasks::send(&self.store, self.leaders[&shard], step.into())
+    }
+
+    /// Returns whether one node leads both shards of this round.
+    pub(super) fn is_gathered(&self) -> bool {
+        self.leaders[&self.shards[0]] == self.leaders[&self.shards[1]]
     }
 
     /// Sends a step, which takes the place of the party's last one.

@@ -56,6 +56,20 @@ pub(super) async fn silence(it: &mut Coordinator) -> Result {
     Ok(())
 }
 
+/// A late copy of a step, for which no coordinator waits, closes no deadlock.
+pub(super) async fn unconfirmed_wait(it: &mut Coordinator) -> Result {
+    let [shard, _] = it.shards;
+    let (first, second): (usize, usize) = (holder(it, shard).await?, it.join());
+    expect!(it.ask(second, shard, it.lock(shard, 1, Exclusive)).await, Some(Txn(Locked { .. })));
+    it.parties[second].grants.clear();
+    it.parties[second].is_silent = true;
+    it.send(second, shard, it.lock(shard, 0, Exclusive));
+    it.send(first, shard, it.lock(shard, 1, Exclusive));
+    expect!(it.answer(first, Duration::from_secs(1)).await, None);
+    expect!(&it.parties[second].answer, None);
+    Ok(())
+}
+
 /// A wait ends after 10 s, however often its step is repeated.
 pub(super) async fn long_wait(it: &mut Coordinator) -> Result {
     let [shard, _] = it.shards;

@@ -108,7 +108,8 @@ async fn work(mut it: Coordinator, client: u64) -> Result {
             3 => episodes::wrong_steps(&mut it).await?,
             4 => episodes::late_steps(&mut it).await?,
             5 => episodes::partial_locks(&mut it).await?,
-            6..10 => episodes::two_phases(&mut it).await?,
+            6 => episodes::unconfirmed_wait(&mut it).await?,
+            7..10 => episodes::two_phases(&mut it).await?,
             _ => {
                 tangle::run(&mut it).await?;
                 continue;

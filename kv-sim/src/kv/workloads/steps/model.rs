@@ -4,6 +4,8 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 
 use kv_core::id::ShardId;
+use kv_core::time::Instant;
+use kv_core::txn::Age;
 
 /// A waiter, and a party that is in its way.
 pub(super) type Edges = BTreeSet<(usize, usize)>;
@@ -17,6 +19,9 @@ pub(super) struct Claim {
     pub(super) keys: Range<u8>,
     pub(super) is_range: bool,
     pub(super) is_exclusive: bool,
+    /// The time from which it counts in a queue.
+    pub(super) since: Instant,
+    pub(super) age: Age,
 }
 
 impl Claim {
@@ -39,7 +44,7 @@ impl Claim {
 enum Rank {
     Held,
     Ahead,
-    Queued,
+    Queued(Instant, Age),
 }
 
 /// All claims, by their ranks and then in the order of their requests.
@@ -58,7 +63,14 @@ impl Locks {
                 && self.blockers(at).any(|party| party == claim.party)
         };
         let goes_ahead: bool = own().next().is_some() || (0..self.0.len()).any(waits_for_it);
-        self.0.push((if goes_ahead { Rank::Ahead } else { Rank::Queued }, claim));
+        let older = self.0.iter().filter_map(|(rank, other)| match rank {
+            Rank::Queued(since, age) if *age <= claim.age && other.conflicts_with(&claim) => {
+                Some(*since)
+            }
+            _ => None,
+        });
+        let since: Instant = older.fold(claim.since, Instant::max);
+        self.0.push((if goes_ahead { Rank::Ahead } else { Rank::Queued(since, claim.age) }, claim));
         self.grant();
     }
 

@@ -1,16 +1,17 @@
 //! Drawn steps of several transactions and single writes on few keys. After each step, exactly those must have their
 //! answers who have their locks in the model, and each deadlock must have cost the youngest of a shortest cycle.
+//! A node breaks the cycles among its own waits first, even if a shorter one spans nodes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::time::Duration;
 
 use kv_core::id::ShardId;
-use kv_core::txn::{AbortReason, LockMode, TxnId};
+use kv_core::txn::{AbortReason, Age, LockMode, TxnId};
 use kv_core::wire::{ClientReply, TxnReply, TxnRequest};
 use kv_task::Store as _;
 
-use super::coordinator::{Coordinator, PROMPT};
+use super::coordinator::{Coordinator, LOOK, PROMPT};
 use super::model::{self, Claim, Edges, Locks};
 use super::tasks::{self, Proof};
 use super::{NAME, Result};
@@ -44,7 +45,11 @@ pub(super) async fn run(it: &mut Coordinator) -> Result {
         (it.rng.between(3, 7) as usize, it.rng.between(1, 4));
     while it.store.now() < end {
         while tangle.living.len() < party_count {
-            tangle.living.insert(it.join());
+            let party: usize = it.join();
+            // Steps are whole intervals apart, so the latency of the network cannot change the order of two waiters.
+            it.parties[party].elapsed =
+                if it.rng.below(2) == 0 { Duration::ZERO } else { 100 * LOOK + LOOK / 2 };
+            tangle.living.insert(party);
         }
         tangle.step(it, key_count);
         tangle.judge(it).await?;
@@ -60,7 +65,10 @@ impl Tangle {
         let drawn: ShardId = it.shards[it.rng.index(2)];
         let shard: ShardId = self.open.get(&party).map_or(drawn, |(shard, _)| *shard);
         let [one, other]: [u8; 2] = [(); 2].map(|()| it.rng.below(key_count) as u8);
+        let now = it.store.now();
         let claim = |keys: Range<u8>, is_range: bool, is_exclusive: bool| Claim {
+            since: now,
+            age: Age(u64::MAX),
             party,
             shard,
             keys,
@@ -99,7 +107,11 @@ impl Tangle {
             None => party = it.put(shard, one),
         }
         self.locks.release(party, shard, false);
-        claims.into_iter().for_each(|claim| self.locks.acquire(Claim { party, ..claim }));
+        let since = now - it.parties[party].elapsed;
+        let age = if wish == Wish::Put { Age(u64::MAX) } else { it.parties[party].age };
+        claims
+            .into_iter()
+            .for_each(|claim| self.locks.acquire(Claim { party, since, age, ..claim }));
         self.open.insert(party, (shard, wish));
     }
 
@@ -154,7 +166,12 @@ impl Tangle {
             let youngest: Option<&usize> =
                 cycle.iter().max_by_key(|party| it.parties.get(**party).map(|it| it.age));
             let is_gone = |party: &usize| victims.contains_key(party) && !cycle.contains(party);
-            let left: Edges = waits.iter().copied().filter(|(from, _)| !is_gone(from)).collect();
+            let mut left: Edges =
+                waits.iter().copied().filter(|(from, _)| !is_gone(from)).collect();
+            let shard_of = |party: &usize| self.open.get(party).map(|(shard, _)| *shard);
+            if !it.is_gathered() && cycle.iter().all(|party| shard_of(party) == shard_of(victim)) {
+                left.retain(|(from, _)| shard_of(from) == shard_of(victim));
+            }
             if !is_real || youngest != Some(victim) || model::girth(&left) != Some(cycle.len()) {
                 return Err(format!(
                     "{victim} is aborted to break the deadlock {cycle:?}, among {waits:?}: {self:?}"

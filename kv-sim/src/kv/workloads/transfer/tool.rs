@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicBool, AtomicI64, Ordering::Relaxed};
 use std::task::Poll;
 use std::time::Duration;
 
-use kv_core::client::{Answer, Call, CallError, TxnHandle};
+use kv_core::client::{Answer, Call, CallError, TxnHandle, TxnOptions};
 use kv_core::keyspace::KeyspaceChange;
 use kv_core::time::Instant;
 use kv_core::txn::Age;
@@ -102,6 +102,14 @@ impl Store for Tool {
         self.store.begin(age).await
     }
 
+    async fn begin_with(&self, options: TxnOptions) -> Result<TxnHandle> {
+        self.store.begin_with(options).await
+    }
+
+    fn unix_time(&self) -> Duration {
+        self.store.unix_time()
+    }
+
     fn abandon(&self, txn: TxnHandle) {
         self.store.abandon(txn);
     }
@@ -126,10 +134,6 @@ impl Handle for Tool {
 
     fn quorum(&self) -> Option<u32> {
         self.quorum
-    }
-
-    fn age(&self) -> Age {
-        Age(self.now().as_nanos())
     }
 
     fn draw(&self) -> u64 {

@@ -127,6 +127,7 @@ fn is_work(request: &ClientRequest, is_admin: impl Fn() -> bool) -> bool {
     let ends = |step: &TxnRequest| matches!(step, TxnRequest::Beat | TxnRequest::Rollback);
     match request {
         ClientRequest::Txn { step, .. } => !ends(step),
+        ClientRequest::TxnWith(with) => !ends(&with.step),
         ClientRequest::TxnUntil { step, .. } | ClientRequest::TxnChecked { step, .. } => {
             !ends(step)
         }

@@ -163,6 +163,7 @@ impl Judge<'_> {
             ClientRequest::Txn { txn, step, .. } => self.step(txn.session, step),
             ClientRequest::TxnUntil { txn, step, .. }
             | ClientRequest::TxnChecked { txn, step, .. } => self.step(txn.session, step),
+            ClientRequest::TxnWith(with) => self.step(with.txn.session, &with.step),
             ClientRequest::Outcome { txn, .. } => {
                 self.admitted().and_then(|()| self.session(txn.session))
             }
@@ -344,7 +345,7 @@ impl Judge<'_> {
     /// Steps before the commit only lock and read, also where they try an update.
     fn step(&self, session: SessionId, step: &TxnRequest) -> Verdict {
         match step {
-            TxnRequest::Beat | TxnRequest::Rollback => self.admitted(),
+            TxnRequest::Beat | TxnRequest::Rollback | TxnRequest::Confirm => self.admitted(),
             // A caller who cannot even read is told about the permission that the commit would need.
             TxnRequest::Lock { key, mode: LockMode::Exclusive } if !Shape::is_claim(key) => {
                 self.lock(key).or_else(|_| self.key(Right::Write, key))

@@ -734,6 +734,26 @@ declare_mutants! {
     EtcdLeaseExpiresEarly = "etcd-lease-expires-early",
     /// An etcd lock is granted when the previous waiter leaves, although an earlier one still holds it.
     EtcdLockSkipsHolder = "etcd-lock-skips-holder",
+
+    // Transactions under contention.
+    /// A wait that its coordinator has not confirmed closes a cycle on one node.
+    UnconfirmedWaitCounts = "unconfirmed-wait-counts",
+    /// The immediate search for a deadlock stays within one shard.
+    SearchStaysOnShard = "search-stays-on-shard",
+    /// The deadlock detector polls other nodes only once per tick.
+    PollsWaitForTick = "polls-wait-for-tick",
+    /// The youngest transaction goes to the front of a wait queue.
+    YoungestServedFirst = "youngest-served-first",
+    /// A retried transaction queues like a new one.
+    RetryLosesElapsedTime = "retry-loses-elapsed-time",
+    /// A read-only transaction commits without confirming its reads.
+    ReadOnlyCommitUnconfirmed = "read-only-commit-unconfirmed",
+    /// A read-only transaction confirms its reads on one shard only.
+    OneShardConfirmed = "one-shard-confirmed",
+    /// The error of a transaction's body is returned without confirming the reads that led to it.
+    ErrorUnconfirmed = "error-unconfirmed",
+    /// A leader confirms the reads of a transaction whose locks it does not have.
+    ConfirmationIgnoresGrant = "confirmation-ignores-grant",
     /// A delete counts a hash whose last field has expired before the commit.
     EndIgnoresLastField = "end-ignores-last-field",
 }

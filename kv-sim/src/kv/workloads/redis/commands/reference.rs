@@ -153,6 +153,11 @@ impl Reference {
     fn answer(&mut self, request: ClientRequest) -> ClientReply {
         let (now, grant) = (Timestamp::at_millis(NOW_MS), Grant(1));
         let page = Page { rows: Vec::new(), next: None };
+        // The reference answers like a node of 0.4.0, which knows fewer forms of a request.
+        let request = match request.for_version(11) {
+            Ok(request) => request,
+            Err(refusal) => return ClientReply::Refused(refusal),
+        };
         match request {
             ClientRequest::Map => ClientReply::Map(map()),
             ClientRequest::OpenSession { nonce } => {
