@@ -235,9 +235,9 @@ impl Client {
     /// `body` may run more than once, so its effects outside of the transaction must allow that. To
     /// leave without writing, let `body` return before its first write.
     ///
-    /// Reads are validated when the attempt ends. During a leader change, `body` may therefore read an outdated value in
-    /// an attempt that is then aborted. Whatever this function returns, including an error of `body`, rests on valid
-    /// reads.
+    /// Reads are validated when the attempt ends. During a leader change, `body` may therefore read an outdated
+    /// value in an attempt that is then aborted. Whatever this function returns, including an error of `body`, rests on
+    /// valid reads.
     ///
     /// ```no_run
     /// # async fn demo() -> Result<(), Box<dyn std::error::Error>> {

@@ -100,7 +100,7 @@ async fn full_lease_takes_no_further_key_and_ends_whole() -> Result<(), ClientEr
     let client = Client::connect(vec![cluster.endpoints()]).unwrap().with_deadline(wait::PATIENCE);
     let lease: Lease = client.lease(Duration::from_secs(3_600)).await?;
     let key = |number: usize| format!("{number:01024}");
-    // Small transactions, so that a busy machine does not reach their time limit.
+    // Small transactions, because a long one can lose its locks on a busy machine.
     for numbers in Vec::from_iter(0..LEASE_KEYS_MAX).chunks(32) {
         let mut txn = client.begin().await?;
         for number in numbers {

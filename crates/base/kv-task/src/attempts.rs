@@ -48,8 +48,8 @@ where
 
 /// The attempts of one transaction.
 ///
-/// All of them have the rank of the first one, in deadlocks and in wait queues, so every transaction gets its turn. That
-/// is fair between APIs only if all of them measure the age alike, which is why it cannot be set.
+/// All of them have the rank of the first one, in deadlocks and in wait queues, so every transaction gets its turn.
+/// That is fair between APIs only if all of them measure the age alike, which is why it cannot be set.
 #[derive(Debug)]
 pub struct Attempts {
     age: Age,

@@ -257,7 +257,8 @@ impl Node {
         let rolled_back = replica.locking.rolled_back(&hold);
         replica.locking.unlock(&hold);
         finish::on_ended(&mut self.core, shard, &hold, &outcome);
-        // The victim of a deadlock often has a prepare under way on another shard. Its locks must not wait for a timeout.
+        // The victim of a deadlock often has a prepare under way on another shard. Its locks must not wait for a
+        // timeout.
         if let Some(txn) = rolled_back {
             finish::resolve(&mut self.core, shard, txn);
         }

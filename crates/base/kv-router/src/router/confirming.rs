@@ -5,9 +5,9 @@
 //! its timestamp, so the reads equal a snapshot at that instant.
 //!
 //! This also validates reads that a deposed leader may have answered, those of drafts and of a transaction that
-//! [defers](crate::TxnOptions::defers_confirmation) its confirmations. A logged commit does the same, because no prepare
-//! or decision succeeds with a grant of an old term. An error can follow from such reads too, so it is withheld while
-//! the transaction ends without its writes.
+//! [defers](crate::TxnOptions::defers_confirmation) its confirmations. A logged commit does the same, because no
+//! prepare or decision succeeds with a grant of an old term. An error can follow from such reads too, so it is withheld
+//! while the transaction ends without its writes.
 
 use alloc::vec::Vec;
 
