@@ -159,10 +159,10 @@ pub(super) const ALL: &[Mutant] = mutants! {
     Core::OldestFileCounts: "operations/transfer", 0, "restores";
     Core::BackupChecksumIgnored: "operations/transfer", 1, "restores";
     Core::ElementsReadLate: "operations/transfer", 0, "restores";
-    Core::PageSkipsName: "operations/transfer", 0, "restores";
+    Core::PageSkipsName: "operations/transfer", 1, "restores";
     Core::HoldNotRenewed: "operations/slow-backup", 0, "restores";
     Core::SettingsBeforeKeys: "operations/transfer", 0, "restores";
-    Core::SettingsBeforeParticipants: "regression/late-participant", 16, "restores";
+    Core::SettingsBeforeParticipants: "regression/late-participant", 11, "restores";
     Core::RestoreOverKeys: "operations/transfer", 0, "restores";
     Core::ListNotTrimmed: "operations/transfer", 0, "imports";
     Core::BookmarkBeforeRound: "operations/transfer", 0, "imports";
@@ -172,7 +172,7 @@ pub(super) const ALL: &[Mutant] = mutants! {
     Core::StageLeftOut: "operations/diagnosis", 0, "panic";
     Core::SyncCountsAsMajority: "operations/diagnosis", 0, "diagnosis";
     Core::PutKeepsExpiry: "values/expiry", 0, "typed-values";
-    Core::SweepPassesPrepared: "values/expiry", 1, "panic";
+    Core::SweepPassesPrepared: "values/expiry", 3, "panic";
     Core::SweepLeavesNodes: "values/lists", 0, "convergence";
     Core::ChunkGapUnfilled: "values/large-strings", 0, "large-strings";
     Core::ReplacedStringKeepsChunks: "values/bulk", 0, "convergence";
@@ -190,7 +190,7 @@ pub(super) const ALL: &[Mutant] = mutants! {
     Core::LateRequestRun: "overload/late-requests", 0, "admission";
     Core::IndexKeepsOldRow: "index/races", 0, "indexes";
     Core::IndexShowsExpired: "index/races", 0, "indexes";
-    Core::RangeFilteredByStart: "index/races", 2, "indexes";
+    Core::RangeFilteredByStart: "index/races", 3, "indexes";
     Core::IndexKeepsExpiredField: "index/races", 0, "indexes";
     Core::SweepLeavesIndexRow: "index/races", 0, "convergence";
     Core::BuildPassesPrepared: "index/races", 1, "indexes";
@@ -213,7 +213,7 @@ pub(super) const ALL: &[Mutant] = mutants! {
     Core::TimestampPerPage: "sql/races", 0, "sums";
     Core::PrefixUnlocked: "sql/races", 1, "sums";
     Core::QueryIgnoresOwnWrites: "sql/races", 0, "sums";
-    Core::PartialSumReplaces: "sql/races", 0, "sums";
+    Core::PartialSumReplaces: "sql/races", 2, "sums";
     Core::QueryShowsExpired: "sql/races", 1, "queries";
     Core::SpansAscend: "sql/races", 0, "queries";
     Core::HalfStatementCommits: "sql/races", 0, "sums";
@@ -256,16 +256,16 @@ pub(super) const ALL: &[Mutant] = mutants! {
     Core::ReadsApart: "redis/moves", 0, "strict-serializability";
     Core::FailedBatchAnswered: "redis/partitions", 0, "strict-serializability";
     Core::MoveApart: "redis/commands", 0, "redis-commands";
-    Core::ArrivedCommandsDropped: "redis/commands", 0, "redis-commands";
-    Core::GoneClientPops: "redis/commands", 2, "redis-commands";
+    Core::ArrivedCommandsDropped: "redis/commands", 17, "redis-commands";
+    Core::GoneClientPops: "redis/commands", 10, "redis-commands";
     Core::WaitEndsEarly: "redis/commands", 0, "redis-blocking";
-    Core::UnseenKeyEmpty: "regression/key-left-unseen", 7, "redis-blocking";
-    Core::PrepareWakesNobody: "redis/commands", 0, "redis-blocking";
+    Core::UnseenKeyEmpty: "regression/key-left-unseen", 10, "redis-blocking";
+    Core::PrepareWakesNobody: "redis/commands", 1, "redis-blocking";
     Core::TurnWaitsForTick: "redis/commands", 1, "redis-blocking";
     Core::MessageCopyDelivered: "redis/topics-faults", 0, "redis-topics";
     Core::MessagesReversed: "redis/topics", 0, "redis-topics";
     Core::PublishedBeforeCommit: "redis/topics", 0, "redis-topics";
-    Core::SubscribedBeforeHeard: "redis/topics", 1, "redis-topics";
+    Core::SubscribedBeforeHeard: "redis/topics", 2, "redis-topics";
     Core::PatternHearsAll: "redis/topics", 0, "redis-topics";
     Core::IsolatedNodeNamesItself: "gray/redis-node-cut-off", 0, "redis-failover";
     Core::BlockedBeforeHeard: "regression/listed-before-heard", 161, "queue-order";
@@ -275,7 +275,7 @@ pub(super) const ALL: &[Mutant] = mutants! {
     Core::DraftsKeptOverRetry: "redis/crashes", 0, "strict-serializability";
     Core::UsedKeyFreed: "redis/crashes", 10, "strict-serializability";
     Core::FetchLocksFirstKey: "redis/crashes", 4, "strict-serializability";
-    Core::AnsweredBeforeGroup: "redis/moves", 10, "strict-serializability";
+    Core::AnsweredBeforeGroup: "redis/moves", 0, "strict-serializability";
     Core::MemberRunsTwice: "redis/crashes", 0, "strict-serializability";
     Core::DraftsUnconfirmed: "zoo/frozen-scripts", 4, "strict-serializability";
     Core::BatchDropsLifetime: "redis/commands", 1, "redis-commands";
@@ -348,7 +348,7 @@ pub(super) const ALL: &[Mutant] = mutants! {
     Core::SnapshotUnpinned: "zoo/snapshots", 0, "limits";
     Core::AddressNotStored: "upgrade/addresses", 0, "convergence";
     Core::UnfinishedIndexPolled: "regression/unfinished-index", 0, "rest";
-    Core::OldAddressDialled: "regression/old-address", 74, "convergence";
+    Core::OldAddressDialled: "regression/old-address", 1, "convergence";
     Core::StrangerNotAsked: "regression/stranded-member", 4, "convergence";
     Core::ExpiryShownMidway: "regression/expiring-row", 1, "typed-values";
     Core::LeaderIgnoresReadExpiry: "regression/swept-under-a-lock", 1, "typed-values";
@@ -388,8 +388,8 @@ pub(super) const ALL: &[Mutant] = mutants! {
     Core::RetryLosesElapsedTime: "contention/native", 0, "goals";
     Core::ReadOnlyCommitUnconfirmed: "zoo/frozen-reads", 1, "strict-serializability";
     Core::OneShardConfirmed: "zoo/frozen-reads", 12, "strict-serializability";
-    Core::ErrorUnconfirmed: "zoo/frozen-reads", 2, "strict-serializability";
-    Core::ConfirmationIgnoresGrant: "zoo/frozen-reads", 0, "strict-serializability";
+    Core::ErrorUnconfirmed: "zoo/frozen-reads", 23, "strict-serializability";
+    Core::ConfirmationIgnoresGrant: "zoo/frozen-reads", 6, "strict-serializability";
 };
 
 /// Returns whether `id` names a mutant of kv-types or one in the table, which lists all those of the layers.
