@@ -197,7 +197,7 @@ pub(super) const ALL: &[Mutant] = mutants! {
     Core::WritePassesBuild: "index/races", 1, "indexes";
     Core::IndexReadBeforeBuilt: "index/races", 0, "indexes";
     Core::IndexReadPassesPrepared: "index/races", 0, "indexes";
-    Core::IssuedReadPassesUnstamped: "sql/races", 16, "sums";
+    Core::IssuedReadPassesUnstamped: "sql/races", 30, "sums";
     Core::DroppedIndexKeepsRows: "index/races", 0, "convergence";
     Core::WriteUnchecked: "index/races", 0, "unique";
     Core::CommitUnchecked: "index/races", 1, "unique";
@@ -224,7 +224,7 @@ pub(super) const ALL: &[Mutant] = mutants! {
     Core::OpenAfterRestart: "access/crashes", 0, "panic";
     Core::BornOpen: "access/born-closed", 0, "rights";
     Core::DoneAtTheLeader: "access/races", 2, "rights";
-    Core::DoneBeforeStored: "access/crashes", 72, "rights";
+    Core::DoneBeforeStored: "access/slow-disks", 0, "rights";
     Core::RepetitionDenied: "access/races", 7, "rights";
     Core::LoginOutlivesPassword: "access/tenants", 0, "rights";
     Core::DenialNotAudited: "access/tenants", 0, "audit";
