@@ -500,3 +500,23 @@ fn each_stale_or_lost_read_of_a_good_history_is_found() {
     }
     assert!(mutations > histories() / 10, "{mutations}");
 }
+
+/// Blind writes and reads of one register, each of which overlaps the three before it.
+fn hot_register(count: usize) -> Vec<Plan> {
+    let plan = |number: usize| {
+        let invoked = 2 * number as u32;
+        let (process, outcome) = (number as u32 % 4, TxnOutcome::Committed);
+        let op = match number % 2 {
+            0 => PlanOp::Write(number),
+            _ => PlanOp::Read(vec![number - 1]),
+        };
+        Plan { txn: Txn { process, invoked, completed: invoked + 7, outcome }, ops: vec![(0, op)] }
+    };
+    (0..count).map(plan).collect()
+}
+
+#[test]
+fn register_with_more_pairs_of_writes_than_fit_into_memory_is_decided() {
+    let report = check_transactions(&registers(&hot_register(6_000)), &Options::default());
+    assert_eq!(report.verdict, Verdict::Holds);
+}

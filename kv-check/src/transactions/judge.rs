@@ -181,7 +181,7 @@ impl Known {
         let mut order = Edges::new(registers.committed.len());
         order::add_edges(registers.history, &registers.committed, variant, &mut order);
         let is_snapshot = cycle == Cycle::GNonadjacent;
-        self.is_too_large |= is_too_large(registers, &order, is_snapshot);
+        self.is_too_large |= is_too_large(&order, is_snapshot);
         match solve(registers, &order, is_snapshot, options) {
             Answer::Unknown => {}
             Answer::Possible(nodes) => {

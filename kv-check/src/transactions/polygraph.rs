@@ -43,6 +43,14 @@ pub(crate) enum Answer {
     Unknown,
 }
 
+/// A write of a key.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Write {
+    version: Version,
+    writer: u32,
+    reader_count: u64,
+}
+
 /// Two writers of a key, the versions that they wrote, and the key.
 #[derive(Debug, Clone, Copy)]
 struct Choice {
@@ -59,10 +67,9 @@ pub(crate) fn solve(
     options: &Options,
 ) -> Answer {
     let states = 1 + u64::from(is_snapshot);
-    if is_too_large(registers, order, is_snapshot) || registers.first_count() > EDGES_MAX {
+    if is_too_large(order, is_snapshot) || registers.first_count() > EDGES_MAX {
         return Answer::Unknown;
     }
-    let Some(choices) = choices(registers, is_snapshot) else { return Answer::Unknown };
     let nodes = (u64::from(order.nodes) * states) as usize;
     let mut solver = Solver {
         registers,
@@ -71,7 +78,7 @@ pub(crate) fn solve(
         words: nodes.div_ceil(64),
         reach: Vec::new(),
         edges: Vec::new(),
-        choices,
+        choices: Vec::new(),
         steps: options.budget_steps.unwrap_or(u64::MAX),
         stop: options.stop.clone(),
     };
@@ -79,42 +86,16 @@ pub(crate) fn solve(
     if !solver.recompute() {
         return Answer::Impossible(Vec::new());
     }
+    let Some(choices) = solver.find_choices() else { return Answer::Unknown };
+    solver.choices = choices;
     solver.search()
 }
 
 /// Returns true if a history has more transactions, and helpers of real time, than a search is
 /// begun for.
-pub(crate) fn is_too_large(registers: &Registers<'_>, order: &Edges, is_snapshot: bool) -> bool {
+pub(crate) fn is_too_large(order: &Edges, is_snapshot: bool) -> bool {
     let states = 1 + u64::from(is_snapshot);
-    (registers.committed.len() as u64 + u64::from(order.nodes)) * states > NODES_MAX
-}
-
-/// All pairs of writers of a key whose order matters; none if there are too many.
-fn choices(registers: &Registers<'_>, is_snapshot: bool) -> Option<Vec<Choice>> {
-    let mut choices = Vec::new();
-    let mut edges = 0;
-    for group in registers.writes.chunk_by(|one, other| one.0 == other.0) {
-        let readers: Vec<u64> = group
-            .iter()
-            .map(|write| registers.readers_of(write.0, Some(write.1)).len() as u64)
-            .collect();
-        let pairs = group.len() as u64;
-        edges += pairs * (pairs + readers.iter().sum::<u64>());
-        if edges > EDGES_MAX {
-            return None;
-        }
-        for (later, (key, version, writer)) in group.iter().enumerate() {
-            for (earlier, (_, other_version, other)) in group[..later].iter().enumerate() {
-                // The order of two writes without readers makes no difference in a serial
-                // execution.
-                if is_snapshot || readers[later] + readers[earlier] > 0 {
-                    let (writers, versions) = ([*other, *writer], [*other_version, *version]);
-                    choices.push(Choice { key: *key, writers, versions });
-                }
-            }
-        }
-    }
-    Some(choices)
+    u64::from(order.nodes) * states > NODES_MAX
 }
 
 /// An edge between nodes, with its reason; helpers of real time have none.
@@ -209,6 +190,77 @@ impl Solver<'_> {
         }
     }
 
+    /// Returns the pairs of writers of a key whose order matters, or none if there are too many.
+    ///
+    /// If `a` certainly precedes `b` and `b` precedes `c`, the pair of `a` and `c` adds nothing: the
+    /// readers of `a` precede `b`, and so `c`. With real time, that leaves each write a few pairs,
+    /// however often its key is written.
+    fn find_choices(&self) -> Option<Vec<Choice>> {
+        let places = self.places();
+        let mut choices = Vec::new();
+        let mut edges = 0;
+        for group in self.registers.writes.chunk_by(|one, other| one.0 == other.0) {
+            let key = group[0].0;
+            let write = |&(_, version, writer): &(u32, Version, u32)| {
+                let reader_count = self.registers.readers_of(key, Some(version)).len() as u64;
+                Write { version, writer, reader_count }
+            };
+            let mut writes: Vec<Write> = group.iter().map(write).collect();
+            writes.sort_by_key(|write| places[self.commit_node(write.writer) as usize]);
+            for (at, earlier) in writes.iter().enumerate() {
+                for later in self.neighbors(earlier.writer, &writes[at + 1..]) {
+                    let reader_count = earlier.reader_count + later.reader_count;
+                    edges += 2 + reader_count;
+                    // The order of two writes without readers makes no difference in a serial
+                    // execution.
+                    if self.is_snapshot || reader_count > 0 {
+                        let pair = [later.min(*earlier), later.max(*earlier)];
+                        let writers = pair.map(|write| write.writer);
+                        choices.push(Choice { key, writers, versions: pair.map(|it| it.version) });
+                    }
+                }
+                if edges > EDGES_MAX || self.stop.is_stopped() {
+                    return None;
+                }
+            }
+        }
+        choices.sort_unstable_by_key(|it| (it.key, it.versions[1], it.versions[0]));
+        Some(choices)
+    }
+
+    /// Of `later`, which is in topological order, the writes that may directly follow that of `writer`.
+    fn neighbors(&self, writer: u32, later: &[Write]) -> Vec<Write> {
+        let mut successors: Vec<u32> = Vec::new();
+        let mut neighbors = Vec::new();
+        for write in later {
+            let start = self.start_node(write.writer);
+            let precedes = |txn: u32| self.reaches(self.commit_node(txn), start);
+            if !precedes(writer) {
+                neighbors.push(*write);
+            } else if !successors.iter().copied().any(precedes) {
+                neighbors.push(*write);
+                successors.push(write.writer);
+            }
+        }
+        neighbors
+    }
+
+    fn start_node(&self, txn: u32) -> u32 {
+        if self.is_snapshot { 2 * txn } else { txn }
+    }
+
+    fn commit_node(&self, txn: u32) -> u32 {
+        self.start_node(txn) + u32::from(self.is_snapshot)
+    }
+
+    /// The place of each node in a topological order.
+    fn places(&self) -> Vec<u32> {
+        let mut places = vec![0; self.nodes];
+        let order = self.topological(&Leaving::new(self.nodes, &self.edges));
+        (0..).zip(order).for_each(|(place, node)| places[node as usize] = place);
+        places
+    }
+
     /// Computes all reachable nodes from the edges. Returns true if there is no cycle.
     fn recompute(&mut self) -> bool {
         let leaving = Leaving::new(self.nodes, &self.edges);
@@ -255,17 +307,14 @@ impl Solver<'_> {
     /// Returns true if that closes no cycle; if it does, nothing is decided.
     fn guess(&mut self) -> bool {
         let certain = self.edges.len();
-        let mut places = vec![0; self.nodes];
-        let order = self.topological(&Leaving::new(self.nodes, &self.edges));
-        (0..).zip(order).for_each(|(place, node)| places[node as usize] = place);
-        let states = 1 + u32::from(self.is_snapshot);
-        let place = |txn: u32| places[(txn * states + states - 1) as usize];
+        let places = self.places();
         for at in 0..self.choices.len() {
             let choice = self.choices[at];
             if [0, 1].iter().any(|first| self.is_implied(choice, *first)) {
                 continue;
             }
-            let first = usize::from(place(choice.writers[1]) < place(choice.writers[0]));
+            let [one, other] = choice.writers.map(|txn| places[self.commit_node(txn) as usize]);
+            let first = usize::from(other < one);
             let possible = [first, 1 - first].into_iter().find(|it| self.is_possible(choice, *it));
             let is_taken = possible.is_some_and(|first| self.take(choice, first));
             if !is_taken || self.steps == 0 {
@@ -311,12 +360,15 @@ impl Solver<'_> {
             return true;
         }
         self.edges.push(edge);
-        for node in 0..self.nodes {
-            if node == from as usize || self.reaches(node as u32, from) {
-                self.take_over(node, to as usize);
+        // Reading a column takes as many words as 64 rows have.
+        let mut unions = 64;
+        for node in 0..self.nodes as u32 {
+            if (node == from || self.reaches(node, from)) && !self.reaches(node, to) {
+                self.take_over(node as usize, to as usize);
+                unions += 1;
             }
         }
-        self.spend(self.nodes as u64);
+        self.spend(unions);
         true
     }
 
