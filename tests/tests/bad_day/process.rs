@@ -35,7 +35,12 @@ fn log_that_nobody_reads_loses_messages_and_holds_up_nothing() {
     // Each request of a user is a message.
     let client = cluster.client().on_behalf_of("ann");
     wait::until("dropped messages", || {
-        (0..500).for_each(|_| drop(client.map().unwrap()));
+        // On a busy machine, one request at a time would take a minute to fill the queue.
+        thread::scope(|scope| {
+            for _ in 0..16 {
+                scope.spawn(|| (0..50).for_each(|_| drop(client.map().unwrap())));
+            }
+        });
         (!get(&admin, "/metrics")?.contains("kv_log_dropped_messages_total 0\n")).then_some(())
     });
     client.put("k", "v").unwrap();

@@ -219,8 +219,14 @@ fn our_errors_roll_back_even_under_pcall() {
 fn scripts_stay_within_the_memory_of_the_smallest_node() {
     let mut cluster = Cluster::builder(1).frontends().options(&["--memory", "512MiB"]).start();
     let mut client: Connection = cluster.redis(0);
+    // The arguments of finished commands are freed. Enough of them to fill the node would reach the time limit of a
+    // busy machine, so this looks at the growth instead.
+    let before_kib = cluster.node(0).memory_kib("VmHWM");
+    let body = "local v = ('x'):rep(60000) for i = 1, 2000 do redis.call('sismember', 'k', v) end return 'done'";
+    assert_eq!(eval(&mut client, body), "done");
+    let growth_kib = cluster.node(0).memory_kib("VmHWM") - before_kib;
+    assert!(growth_kib < 2_000 * 60 / 2, "{growth_kib} KiB");
     for (body, expected) in [
-        ("for i = 1, 10000 do redis.call('sismember', 'k', v) end", "done"),
         ("redis.call('set', 'k', v) for i = 1, 2000 do redis.call('get', 'k') end", "done"),
         // With a round trip for each key, a busy machine would reach the time limit first.
         (
