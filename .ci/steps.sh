@@ -71,7 +71,6 @@ run_lane() {
     done
 }
 
-# The back lane has a low priority: it gets the CPU time that the front lane leaves while its tests wait.
 run_lanes() {
     local log=$results/back-lane.log
     rm -f "$log" # It may belong to root.
@@ -80,7 +79,6 @@ run_lanes() {
     set -m
     {
         trap stop_running EXIT
-        renice --priority 19 --pid "$BASHPID" >/dev/null
         run_lane back
     } >>"$log" 2>&1 &
     back=$!
