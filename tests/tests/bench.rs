@@ -57,6 +57,16 @@ fn a_changed_total_fails_the_benchmark() {
 }
 
 #[test]
+#[ignore = "slow"]
+fn each_of_many_clients_commits_transfers_between_few_accounts() {
+    let cluster = Cluster::start(3);
+    let line = "--timeout 60 --output json bench --accounts 10 --clients 64 --time 3s";
+    let report = cluster.kv(line).succeeds().json();
+    assert!(report["fewest_commits"].as_u64().unwrap() > 0, "{report}");
+    assert_eq!(report["total"], 10_000, "{report}");
+}
+
+#[test]
 fn transfers_that_cannot_run_are_rejected() {
     let cluster = Cluster::start(1);
     cluster.kv("bench --accounts 1").exits(2).says("--accounts");

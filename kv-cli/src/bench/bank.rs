@@ -64,14 +64,16 @@ impl<'a> Bank<'a> {
             Ok(false) => {
                 Err(format!("{from} or {to} has expired, or another client has changed it"))
             }
+            Err(error) if error.is_aborted() => {
+                Err(format!("--timeout ended the retries; in the last attempt {error}"))
+            }
             Err(error) => Err(error.to_string()),
         }
     }
 
     /// Adds up the balances in one snapshot, which holds even if a transfer with an unknown outcome commits later.
-    pub(super) fn audit(&self) -> Result<Audit, ClientError> {
-        let mut accounts =
-            self.client.begin_read_only()?.scan(KeyRange::prefix(self.prefix.to_owned()));
+    pub(super) fn audit(&self, client: &Client) -> Result<Audit, ClientError> {
+        let mut accounts = client.begin_read_only()?.scan(KeyRange::prefix(self.prefix.to_owned()));
         let mut total: i64 = 0;
         while let Some(rows) = accounts.next_page()? {
             total =

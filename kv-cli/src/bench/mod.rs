@@ -8,7 +8,9 @@ mod zipf;
 
 use std::fs::{self, File};
 use std::io::Write;
+use std::time::Duration;
 
+use kv_client::blocking::Client;
 use kv_client::{Bytes, ClientError, WriteBatch};
 use kv_types::rng::Rng;
 
@@ -23,6 +25,7 @@ use crate::session::Session;
 /// The most keys and bytes of a batch that makes or removes the keys.
 const STEP_KEYS: u64 = 1_000;
 const STEP_BYTES: u64 = 1024 * 1024;
+const SETUP_TIMEOUT_MIN: Duration = Duration::from_secs(15);
 
 /// Makes the keys, measures, removes the keys, and reports.
 pub(crate) fn run(
@@ -56,7 +59,7 @@ pub(crate) fn run(
     let left_behind = |error: ClientError| Failure::Partly {
         cause: Box::new(error.into()),
         done: format!("writing keys under {prefix}"),
-        next: "Remove them with 'kv delete --prefix kv-bench/'.",
+        next: "Remove them by passing that prefix to 'kv delete --prefix'.",
     };
     for_all_keys(session, args, "keys written", |batch, at| _ = batch.put(key(at), value.clone()))
         .map_err(left_behind)?;
@@ -77,7 +80,7 @@ pub(crate) fn run(
     });
     drop(bar);
     // The keys are removed and the measurement is printed even if the total cannot be read.
-    let audit = bank.as_ref().map(Bank::audit).transpose();
+    let audit = bank.as_ref().map(|bank| bank.audit(&patient(session))).transpose();
     let removed =
         for_all_keys(session, args, "keys removed", |batch, at| _ = batch.delete(key(at)));
     let tally = match tally {
@@ -105,6 +108,12 @@ pub(crate) fn run(
     Ok(ExitCode::of(is_balanced && tally.failed_count + tally.missed_count == 0))
 }
 
+/// The client for the work around the measurement. A short `--timeout` is meant for the measured operations, and those
+/// that have timed out may still hold locks.
+fn patient(session: &Session) -> Client {
+    session.client.with_deadline(session.time_limit.max(SETUP_TIMEOUT_MIN))
+}
+
 fn for_all_keys(
     session: &Session,
     args: &BenchArgs,
@@ -117,7 +126,7 @@ fn for_all_keys(
     for first in (0..key_count).step_by(step as usize) {
         let mut batch = WriteBatch::new();
         (first..key_count.min(first + step)).for_each(|at| add(&mut batch, at));
-        session.client.write_each(batch)?;
+        patient(session).write_each(batch)?;
         bar.inc(step);
     }
     Ok(())
