@@ -1,5 +1,7 @@
 //! Transactions of the async handle.
 
+use std::collections::BTreeSet;
+use std::mem;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -48,12 +50,21 @@ pub struct Transaction {
     is_over: bool,
     /// True if a step reported that the transaction was aborted.
     pub(crate) is_aborted: Arc<AtomicBool>,
+    /// The keys that this attempt or an earlier one has written. A retry reads them for update, because all
+    /// transactions that share a key and then write it deadlock, and would do so again in every attempt.
+    written: BTreeSet<Bytes>,
 }
 
 impl Transaction {
     /// A transaction that the router has begun.
     pub(crate) fn new(client: Client, handle: TxnHandle) -> Self {
-        Self { client, handle, is_over: false, is_aborted: Arc::default() }
+        Self {
+            client,
+            handle,
+            is_over: false,
+            is_aborted: Arc::default(),
+            written: BTreeSet::new(),
+        }
     }
 
     /// Lets the following steps name keys in the keyspace of `other`, a client of the same cluster
@@ -68,7 +79,12 @@ impl Transaction {
     /// # Errors
     /// [`ClientError`]. *Nothing was changed.*
     pub async fn get(&mut self, key: impl Into<Bytes>) -> Result<Option<Found>, ClientError> {
-        self.call(TxnOp::Get { key: Key::new(key) }).await.map(answer::found)
+        let key = Key::new(key);
+        let op = match self.written.contains(&key.bytes) {
+            true => TxnOp::GetForUpdate { key },
+            false => TxnOp::Get { key },
+        };
+        self.call(op).await.map(answer::found)
     }
 
     /// Like [`Transaction::get`], for a key that is going to be written: other transactions neither
@@ -202,6 +218,9 @@ impl Transaction {
 
     /// Carries out a step.
     pub(crate) async fn call(&mut self, op: TxnOp) -> Reply {
+        if let TxnOp::Put { key, .. } | TxnOp::Delete { key } = &op {
+            self.written.insert(key.bytes.clone());
+        }
         let reply = self.client.call(Call::Txn { txn: self.handle, op }).await;
         self.is_aborted
             .fetch_or(reply.as_ref().is_err_and(ClientError::is_aborted), Ordering::Relaxed);
@@ -339,7 +358,9 @@ impl Client {
         // The holder of a lock may act on what it reads, and a lost lock is reported without a commit.
         options.defers_confirmation = !self.is_guarded();
         let handle = client.begin_with(options).await?;
-        Ok(Transaction::new(client, handle))
+        let mut txn = Transaction::new(client, handle);
+        txn.written.clone_from(&attempts.written);
+        Ok(txn)
     }
 }
 
@@ -349,12 +370,15 @@ pub(crate) struct Attempts {
     schedule: kv_task::Attempts,
     /// Number of further attempts that are allowed.
     retries_left: u32,
+    /// See [`Transaction::written`].
+    written: BTreeSet<Bytes>,
 }
 
 impl Attempts {
     /// The first attempt and `retries` more, all within the deadline of `client`.
     pub(crate) fn new(client: &Client, retries: u32) -> Self {
-        Self { schedule: kv_task::Attempts::new(client, client.deadline()), retries_left: retries }
+        let schedule = kv_task::Attempts::new(client, client.deadline());
+        Self { schedule, retries_left: retries, written: BTreeSet::new() }
     }
 
     /// Ends an attempt. After an abort, pauses and returns none if there is time for another
@@ -370,6 +394,7 @@ impl Attempts {
         };
         let may_retry = txn.is_aborted.load(Ordering::Relaxed) && !error.is_outcome_unknown();
         let client = txn.client.clone();
+        self.written = mem::take(&mut txn.written);
         // Dropping the transaction rolls it back, so that its locks are free during the pause.
         drop(txn);
         if !may_retry || self.retries_left == 0 || !self.schedule.pause(&client).await {

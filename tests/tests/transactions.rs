@@ -226,6 +226,28 @@ fn every_increment_of_two_counters_counts_once() {
 }
 
 #[test]
+fn a_retry_reads_for_update_what_its_last_attempt_wrote() {
+    let cluster = Cluster::start(1);
+    let client = cluster.client();
+    let mut rival = client.begin().unwrap();
+    rival.get("k").unwrap();
+    let mut rival = Some(rival);
+    // The rival is the older one, and wins.
+    thread::sleep(Duration::from_millis(2));
+    let can_share = |key| client.with_deadline(Duration::from_secs(1)).begin()?.get(key).map(drop);
+    thread::scope(|scope| {
+        let is_shared = client.transact(|txn| {
+            txn.get("k")?;
+            txn.put("k", "mine")?;
+            let Some(mut rival) = rival.take() else { return Ok(Some(can_share("k").is_ok())) };
+            scope.spawn(move || rival.put("k", "theirs").and_then(|()| rival.commit()).unwrap());
+            Ok(None)
+        });
+        assert_eq!(is_shared.unwrap(), Some(false));
+    });
+}
+
+#[test]
 fn a_dropped_transaction_frees_its_locks() {
     let cluster = Cluster::start(3);
     let client = cluster.client();
