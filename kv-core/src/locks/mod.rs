@@ -66,6 +66,8 @@ use line::{Claim, Line, Place, Rank};
 pub const WAITERS_PER_KEY_MAX: usize = 1_024;
 /// The most waiters of one target that [`LockTable::next_blockers`] returns.
 const NEXT_BLOCKERS_MAX: usize = 8;
+/// The length of the front of a queue. Behind it, [`LockTable::next_blockers`] returns as few owners as it can.
+const FRONT_LENGTH: usize = 32;
 /// The most claims on ranges, held or waiting, since every request is compared with all of them.
 pub const RANGES_MAX: usize = 1_024;
 
@@ -302,7 +304,11 @@ impl<O: Copy + Ord + Debug> LockTable<O> {
             for line in self.lines(target) {
                 let (holders, waiters) = line.before(claim.place).split_at(line.holders().len());
                 let conflicts = |other: &&Claim<O>| other.conflicts_with(&claim);
-                let waiters = waiters.iter().filter(conflicts).take(NEXT_BLOCKERS_MAX);
+                let count = match waiters.len() <= FRONT_LENGTH {
+                    true => NEXT_BLOCKERS_MAX,
+                    false => usize::from(!holders.iter().any(|holder| conflicts(&holder))),
+                };
+                let waiters = waiters.iter().filter(conflicts).take(count);
                 let all = holders.iter().filter(conflicts).chain(waiters);
                 blockers.extend(all.map(|other| other.owner));
             }

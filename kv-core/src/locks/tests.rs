@@ -422,3 +422,15 @@ proptest! {
         prop_assert!(table.owners.is_empty() && table.in_flight.is_empty(), "{table:?}");
     }
 }
+
+/// The deadlock detector handles all these edges ten times a second.
+#[test]
+fn a_waiter_at_the_back_of_a_long_queue_has_one_edge() {
+    let mut table = LockTable::default();
+    table.acquire(0, point('a'), Shared);
+    (1..=200).for_each(|owner| _ = table.acquire(owner, point('a'), Exclusive));
+    table.acquire(201, point('a'), Shared);
+    assert_eq!(table.next_blockers(3), [0, 1, 2].into());
+    assert_eq!(table.next_blockers(200), [0].into(), "the holder is in its way");
+    assert_eq!(table.next_blockers(201), [1].into(), "it could share the key with the holder");
+}

@@ -112,6 +112,8 @@ pub(super) struct Job {
     pub(super) passage: Passage,
     /// True if the last attempt timed out or was refused for overload, so that the next needs the budget.
     pub(super) met_load: bool,
+    /// True if the leader has shown, since the last timeout, that this step waits for a lock there.
+    pub(super) is_queued: bool,
     /// Earlier attempts whose answers still count, as it may wait long for a
     /// lock, or for a large answer on a slow link: at most [`LATE_MAX`].
     pub(super) late: VecDeque<(u64, Address)>,
@@ -175,6 +177,7 @@ impl Job {
             stage: Stage::Parked,
             passage: Passage::Before,
             met_load: false,
+            is_queued: false,
             late: VecDeque::new(),
             request: None,
             sent_count: 0,

@@ -23,6 +23,7 @@ use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
+use core::mem;
 use core::time::Duration;
 
 use kv_types::access::Caller;
@@ -48,7 +49,7 @@ use super::proximity::Proximity;
 use super::range::{Ahead, Scan};
 use super::seen::Seen;
 use super::throttle::{RetryBudget, Throttle};
-use super::transaction::Transaction;
+use super::transaction::{Transaction, overwrites};
 use super::{
     Answer, Call, CallError, CallId, Freshness, RouterConfig, RouterInput, RouterOutput, TxnHandle,
 };
@@ -345,6 +346,10 @@ impl Router {
                 self.on_patience_timeout(id);
             } else if job.settle_at.is_some_and(|at| at <= self.now) {
                 self.settle(id);
+            } else if matches!(job.stage, Stage::Sent { .. }) && mem::take(&mut job.is_queued) {
+                // Only the answer may be lost. If each waiter of a long queue doubted the leader and paused, the
+                // holder of the lock would have to search for the leader too, and so would all other calls.
+                self.send(id);
             } else if matches!(job.stage, Stage::Sent { .. }) {
                 job.met_load = true;
                 if !self.waits_on(id) {
@@ -671,6 +676,11 @@ impl Router {
         let counts_late =
             !matches!(body, ClientReply::Refused(_) | ClientReply::Txn(TxnReply::Waiting { .. }));
         let is_late = || job.late.iter().any(|(late, to)| *late == correlation && to == from);
+        // This is how a leader ends the attempt that a repetition has replaced in its queue.
+        let is_replaced = matches!(body, ClientReply::Refused(Refusal::Overloaded)) && is_late();
+        if is_replaced && job.step().is_some() {
+            return self.note_queued(id);
+        }
         if !(is_last || counts_late && is_late()) {
             return;
         }
@@ -697,7 +707,8 @@ impl Router {
             }
             (Goal::Step(_), ClientReply::Txn(reply)) => self.on_step_reply(id, reply),
             (Goal::Step(step), ClientReply::TxnUntil(reply, until)) => {
-                if let Some(txn) = self.txns.get_mut(&step.handle) {
+                let is_blind = matches!(&step.request, TxnRequest::Run(run) if overwrites(&run.earlier, &run.ops));
+                if let Some(txn) = self.txns.get_mut(&step.handle).filter(|_| !is_blind) {
                     txn.see_expiry(until);
                 }
                 self.on_step_reply(id, reply);

@@ -458,11 +458,12 @@ impl Transaction {
         // Steps at the leader have moments of their own, and time must not go back behind them.
         moment.at = earlier.steps.last().map_or(moment.at, |(last, _)| last.at.max(moment.at));
         let seeded: Moment = self.drafts.seeded(moment);
+        let is_blind: bool = overwrites(earlier, ops);
         Some(self.drafts.keys.get_mut(key)?.try_out(earlier, ops, seeded).map(
             |(mut trial, until)| {
                 // The session needs the real timestamp.
                 trial.done.moment = Some(moment);
-                until.into_iter().for_each(|until| self.see_expiry(until));
+                until.into_iter().filter(|_| !is_blind).for_each(|until| self.see_expiry(until));
                 trial
             },
         ))
@@ -777,4 +778,11 @@ fn check_total(what: &str, size: usize, size_max: usize) -> Result<(), CallError
     }
     let (size, size_max) = (size as u64, size_max as u64);
     Err(CallError::TxnTooLarge { what: what.to_string(), size, size_max })
+}
+
+/// Returns whether a transaction's operations on a key begin by replacing it, whatever it holds. No result then depends
+/// on whether the stored value expires before the commit.
+pub(super) fn overwrites(earlier: &Script, ops: &[Op]) -> bool {
+    let first: Option<&Op> = earlier.steps.first().map(|(_, op)| op).or(ops.first());
+    matches!(first, Some(Op::String(StringOp::Set(_, Only::Always, lifetime))) if *lifetime != Lifetime::Keep)
 }

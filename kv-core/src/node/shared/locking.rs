@@ -19,7 +19,7 @@ use core::mem;
 use core::ops::Bound;
 
 use super::waiting::{AwaitingTimestamp, Hold, LeaderQuery, ReplyTo, WaitingStep};
-use crate::id::{ShardId, Timestamp};
+use crate::id::{RequestId, ShardId, Timestamp};
 use crate::locks::{LockMode, LockTable, Target};
 use crate::machine::Transactions;
 use crate::observe::Obstacle;
@@ -58,6 +58,8 @@ pub(crate) struct ActiveTxn {
     pub(crate) is_ending: bool,
     /// True if its rollback came too late, while that entry was on its way.
     pub(crate) is_rolled_back: bool,
+    /// At its anchor: the prepared participants that have asked for its outcome, which its rollback settles.
+    pub(crate) asked_by: Vec<(ShardId, RequestId)>,
 }
 
 /// A prepared transaction, as the shard's leader knows it.

@@ -11,6 +11,7 @@
 //! - Messages may be lost or arrive twice. The node that misses an answer repeats its message.
 
 use alloc::vec::Vec;
+use core::mem;
 use core::time::Duration;
 
 use super::planted;
@@ -21,7 +22,7 @@ use crate::node::shared::locking::{DecisionDelivery, InDoubt};
 use crate::node::shared::replica::Replica;
 use crate::node::shared::waiting::Hold;
 use crate::storage::Outcome;
-use crate::txn::{Decision, TxnId, TxnOutcome};
+use crate::txn::{AbortReason, Decision, TxnId, TxnOutcome};
 use crate::wire::{PeerMessage, TxnMessage};
 
 /// The silence after which a prepared participant asks the anchor: one missed beat of the
@@ -76,7 +77,10 @@ fn on_resolve(
         return tell_shard(core, participant, message, true);
     }
     // The coordinator is alive and will decide.
-    if locking.active.contains_key(&txn) {
+    if let Some(active) = locking.active.get_mut(&txn) {
+        if !active.asked_by.contains(&(participant, request)) {
+            active.asked_by.push((participant, request));
+        }
         return;
     }
     planted!(FenceSkipped, return planted::deny_decision(core, anchor, participant, txn));
@@ -90,6 +94,18 @@ fn on_resolve(
         && let Some(replica) = core.replicas.get_mut(&anchor)
     {
         replica.locking.resolving.remove(&(txn, participant));
+    }
+}
+
+/// Rolls an active transaction back, and answers the participants whose rollbacks came first. They would otherwise keep
+/// their locks until they ask again, with everybody queued behind them.
+pub(super) fn roll_back(core: &mut Core, shard: ShardId, txn: TxnId) {
+    let replica = core.replicas.get_mut(&shard);
+    let active = replica.and_then(|replica| replica.locking.active.get_mut(&txn));
+    let asked_by = active.map(|active| mem::take(&mut active.asked_by)).unwrap_or_default();
+    core.drop_transaction(shard, txn, AbortReason::GivenUp);
+    for (participant, request) in asked_by {
+        on_resolve(core, shard, participant, txn, request);
     }
 }
 

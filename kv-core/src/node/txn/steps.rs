@@ -35,7 +35,7 @@ use crate::node::shared::waiting::{
 use crate::op::{Key, KeyRange, VALUE_BYTES_MAX, Value};
 use crate::read::Fetch;
 use crate::txn;
-use crate::txn::{AbortReason, Grant, Part, RANGES_PER_SHARD_MAX, TxnId, TxnWrite};
+use crate::txn::{AbortReason, Age, Grant, Part, RANGES_PER_SHARD_MAX, TxnId, TxnWrite};
 use crate::wire::{ClientReply, Refusal, TxnReply, TxnRequest};
 
 /// Limit on the steps of a transaction on one shard, repetitions included.
@@ -144,7 +144,7 @@ impl Transactions {
                 // A scan that the store still probes must not bring the transaction back.
                 self.end_probes(core, shard, txn);
                 planted!(RollbackKeepsLocks, return StepOutcome::Answered(TxnReply::RolledBack));
-                core.drop_transaction(shard, txn, AbortReason::GivenUp);
+                finish::roll_back(core, shard, txn);
                 StepOutcome::Answered(TxnReply::RolledBack)
             }
             TxnRequest::Prepare { request, anchor, part } => match prepared {
@@ -279,6 +279,7 @@ impl Transactions {
             waiting: None,
             is_ending: false,
             is_rolled_back: false,
+            asked_by: Vec::new(),
         });
         if active.is_ending {
             // This is a copy of a step that was proposed, which is answered once the entry is
@@ -436,7 +437,11 @@ fn lock_step(
     place: TxnPlace,
     step: &Step,
 ) -> Result<Option<WaitingStep>, Refusal> {
-    let TxnPlace { shard, txn, age, elapsed, .. } = place;
+    let TxnPlace { shard, txn, mut age, elapsed, .. } = place;
+    // This fetch holds locks out of order, so it may wait only for those who are about to end. Nobody may overtake it.
+    if matches!(step, Step::Lock { query: Query::Fetch(fetch), .. } if !fetch.waits) {
+        age = Age(0);
+    }
     let since = core.now - elapsed.min(ELAPSED_MAX);
     let locking = &mut core.replicas.get_mut(&shard).expect("it was checked").locking;
     let before = locking.active.get_mut(&txn).and_then(|active| active.waiting.take());

@@ -55,6 +55,7 @@ pub(crate) enum Proof {
     DeleteInMulti,
     DeleteInScript,
     Flush,
+    Overwrite,
     Upsert,
     DroppedIndex,
 }

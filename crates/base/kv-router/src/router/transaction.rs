@@ -364,8 +364,13 @@ impl Router {
             step.grant = Some(grant);
         }
         self.note_leader(id, true);
+        self.note_queued(id);
         self.watch(handle);
         self.send(id);
+    }
+
+    pub(super) fn note_queued(&mut self, id: CallId) {
+        self.jobs.get_mut(&id).into_iter().for_each(|job| job.is_queued = true);
     }
 
     fn on_locked(

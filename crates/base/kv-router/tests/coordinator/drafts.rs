@@ -8,7 +8,7 @@ use kv_types::codec;
 use kv_types::id::Timestamp;
 use kv_types::machine::Fetched;
 use kv_types::txn::{AbortReason, Grant};
-use kv_types::values::{Datum, Done, Kind, Moment, Op, Output, StringOp, Trial};
+use kv_types::values::{Datum, Done, Kind, Lifetime, Moment, Only, Op, Output, StringOp, Trial};
 use kv_types::wire::{ClientReply, TxnReply, TxnRequest};
 
 use super::fixtures::*;
@@ -16,8 +16,8 @@ use crate::harness::*;
 
 const EXPIRY_MS: u64 = START_MS + 500;
 
-/// A transaction that has read a string with an expiry from its draft.
-fn reader(harness: &mut Harness) -> TxnHandle {
+/// A transaction that has the draft of a string with an expiry.
+fn locker(harness: &mut Harness) -> TxnHandle {
     let txn: TxnHandle = harness.begin();
     let wall = Duration::from_millis(START_MS);
     let call = harness.start(txn, TxnOp::Lock { keys: vec![key(1)], wall });
@@ -27,6 +27,12 @@ fn reader(harness: &mut Harness) -> TxnHandle {
     let fetch: Step = harness.only_step();
     harness.answer(&fetch, TxnReply::Fetched { grant: Grant(5), fetched: fetched.into() });
     assert_eq!(harness.result(call), Ok(Answer::Buffered));
+    txn
+}
+
+/// One that has also read it.
+fn reader(harness: &mut Harness) -> TxnHandle {
+    let txn: TxnHandle = locker(harness);
     let call = harness.start(txn, TxnOp::Run { key: key(1), ops: vec![Op::String(StringOp::Get)] });
     let Ok(Answer::Done(done)) = harness.result(call) else { panic!("it needs no request") };
     assert_eq!(done.result, Ok(Output::Bytes("old".into())));
@@ -58,6 +64,24 @@ fn a_commit_ends_with_the_value_that_was_seen() {
     harness.start(txn, TxnOp::Commit);
     let commit: Step = harness.only_step();
     assert!(is_commit(&commit) && commit.until == Some(EXPIRY_MS), "{commit:?}");
+}
+
+#[test]
+fn only_an_unconditional_overwrite_outlasts_the_old_value() {
+    for (only, lifetime, until) in [
+        (Only::Always, Lifetime::Default, None),
+        (Only::Always, Lifetime::Keep, Some(EXPIRY_MS)),
+        (Only::Present, Lifetime::Default, Some(EXPIRY_MS)),
+    ] {
+        let mut harness = Harness::for_transactions();
+        let txn: TxnHandle = locker(&mut harness);
+        for op in [StringOp::Set("new".into(), only, lifetime), StringOp::Append("er".into())] {
+            harness.start(txn, TxnOp::Run { key: key(1), ops: vec![Op::String(op)] });
+        }
+        harness.start(txn, TxnOp::Commit);
+        let commit: Step = harness.only_step();
+        assert!(is_commit(&commit) && commit.until == until, "{commit:?}");
+    }
 }
 
 #[test]

@@ -83,6 +83,31 @@ fn step_that_waits_is_repeated_with_the_grant() {
 }
 
 #[test]
+fn step_in_a_queue_is_repeated_at_the_same_leader_for_as_long_as_that_responds() {
+    let mut harness = Harness::for_transactions();
+    let txn = harness.begin();
+    harness.start(txn, get(1));
+    let first = harness.only_step();
+    harness.answer(&first, TxnReply::Waiting { grant: Grant(5) });
+    let mut last = harness.only_step();
+    let after_timeout = |harness: &mut Harness| {
+        harness.wait();
+        let (beats, steps): (Vec<Step>, Vec<Step>) =
+            harness.take_steps().into_iter().partition(|sent| sent.step == TxnRequest::Beat);
+        beats.iter().for_each(|beat| harness.answer(beat, TxnReply::Alive));
+        steps.into_iter().next()
+    };
+    for _ in 0..2 {
+        let next = after_timeout(&mut harness).expect("it does not pause");
+        assert_eq!((&next.to, &next.step), (&first.to, &first.step));
+        harness.refuse(&last, Refusal::Overloaded);
+        last = next;
+    }
+    assert!(after_timeout(&mut harness).is_some());
+    assert!(after_timeout(&mut harness).is_none(), "the leader was silent");
+}
+
+#[test]
 fn commit_that_waits_is_repeated_with_the_grant() {
     let mut harness = Harness::for_transactions();
     let txn = harness.begin();

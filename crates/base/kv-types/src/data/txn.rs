@@ -252,7 +252,7 @@ pub enum AbortReason {
     /// The anchor decided to abort before the commit arrived: the coordinator was silent for too
     /// long, there was a question about the outcome, or a value that was read has expired.
     #[error(
-        "it was abandoned before it committed, for example because a key that it read expired (if keys \
+        "it was abandoned before it committed, because it timed out or a key that it read expired (if keys \
          expire constantly, scan and write them in smaller batches)"
     )]
     GivenUp,

@@ -63,10 +63,12 @@ impl Workload for Expiry {
     }
 
     fn history(&self, _scenario: &Scenario) -> Box<dyn History> {
-        use Proof::{Copy, Delete, DeleteInMulti, DeleteInScript, Expiry, Flush, OwnCommit};
+        use Proof::{
+            Copy, Delete, DeleteInMulti, DeleteInScript, Expiry, Flush, Overwrite, OwnCommit,
+        };
         Recorder::of(&[(
             NAME,
-            &[Delete, DeleteInMulti, DeleteInScript, Flush, Copy, Expiry, OwnCommit],
+            &[Delete, DeleteInMulti, DeleteInScript, Flush, Copy, Overwrite, Expiry, OwnCommit],
         )])
     }
 }
@@ -78,13 +80,26 @@ enum Kind {
     DeleteInScript,
     Flush,
     Copy,
+    Overwrite,
     Watch,
 }
 
 /// `WATCH` is cheap, and needs more rounds to meet both of its outcomes.
-const KINDS: [Kind; 10] = {
-    use Kind::{Copy, Delete, DeleteInMulti, DeleteInScript, Flush, Watch};
-    [Delete, Watch, DeleteInMulti, Watch, DeleteInScript, Watch, Flush, Watch, Copy, Watch]
+const KINDS: [Kind; 11] = {
+    use Kind::{Copy, Delete, DeleteInMulti, DeleteInScript, Flush, Overwrite, Watch};
+    [
+        Delete,
+        Watch,
+        DeleteInMulti,
+        Watch,
+        DeleteInScript,
+        Watch,
+        Flush,
+        Watch,
+        Copy,
+        Watch,
+        Overwrite,
+    ]
 };
 
 /// Commands that are sent together, of which only the last reply matters.
@@ -166,6 +181,16 @@ impl Round {
                     multi([format!("HLEN {clock}"), format!("HLEN {target}")]),
                 ]
             }
+            Kind::Overwrite => {
+                let refresh =
+                    |key: &String| [format!("SETEX {key} 60 new"), format!("EXPIRE {key} 30")];
+                vec![
+                    select(0),
+                    load(values),
+                    multi(keys.iter().flat_map(refresh)),
+                    multi([format!("HLEN {clock}"), format!("EXISTS {}", keys.join(" "))]),
+                ]
+            }
             Kind::Watch => {
                 let expire = format!("HPEXPIRE {source} {} FIELDS 1 owner", 1 + rng.below(60));
                 vec![
@@ -195,6 +220,9 @@ impl Round {
             (Kind::Flush, [_, _, [0], _, [clock, _]]) => Ok((*clock > 0).then_some(Proof::Flush)),
             (Kind::Copy, [_, [clock, copied]]) if *copied == clock + 1 => {
                 Ok((*clock > 0).then_some(Proof::Copy))
+            }
+            (Kind::Overwrite, [_, [clock, count]]) if *count == VALUE_COUNT as i64 => {
+                Ok((*clock > 0).then_some(Proof::Overwrite))
             }
             (Kind::Watch, [_, _, []]) => Ok(Some(Proof::Expiry)),
             (Kind::Watch, [_, before, inside]) if before == inside => Ok(Some(Proof::OwnCommit)),
