@@ -134,3 +134,25 @@ fn a_prefetch_is_confirmed_unless_its_transaction_defers_that() {
     cluster.run(Duration::from_millis(500));
     assert_eq!(cluster.done.remove(&call), Some(Ok(Answer::Buffered)));
 }
+
+/// It has locked its other keys out of order, so it must not come to wait for a transaction that may want those.
+#[test]
+fn nobody_overtakes_a_prefetch_that_waits_for_a_commit() {
+    let (mut cluster, keys) = (upgraded(), keys());
+    cluster.run(Duration::from_secs(5));
+    let ending = cluster.begin(1);
+    cluster.lock(ending, &keys[0]).unwrap();
+    cluster.put(ending, &keys[0], "new");
+    cluster.stalled.extend([1, 2, 3].map(NodeId));
+    cluster.start_step(ending, TxnOp::Commit);
+    let young = cluster.begin(3);
+    let call = cluster.start_step(young, TxnOp::Prefetch { keys: keys[..2].to_vec() });
+    let mut options = TxnOptions::new(Age(2));
+    options.elapsed = Duration::from_secs(2);
+    let old = cluster.router.begin_with(cluster.now, options);
+    cluster.start_step(old, TxnOp::GetForUpdate { key: keys[0].clone() });
+    assert_eq!(cluster.done.get(&call), None);
+    (1..=3).for_each(|node| cluster.resume(NodeId(node)));
+    cluster.run(Duration::from_millis(20));
+    assert_eq!(cluster.done.remove(&call), Some(Ok(Answer::Buffered)));
+}

@@ -183,23 +183,3 @@ fn a_rollback_that_reaches_a_prepared_part_before_the_anchor_releases_it_without
     cluster.run(Duration::from_millis(50));
     assert_eq!(cluster.done.remove(&call), Some(Ok(Answer::Got(None))));
 }
-
-#[test]
-fn nobody_overtakes_a_transaction_that_has_locked_its_other_keys_out_of_order() {
-    let (mut cluster, keys) = (led_by([1, 2, 3, 3]), keys());
-    cluster.run(Duration::from_secs(5));
-    let ending = cluster.begin(1);
-    cluster.put(ending, &keys[0], "new");
-    cluster.stalled.extend([NodeId(2), NodeId(3)]);
-    cluster.start_step(ending, TxnOp::Commit);
-    let young = cluster.begin(3);
-    let call = cluster.start_step(young, TxnOp::Prefetch { keys: keys[..2].to_vec() });
-    let mut options = TxnOptions::new(Age(2));
-    options.elapsed = Duration::from_secs(2);
-    let old = cluster.router.begin_with(cluster.now, options);
-    start_lock(&mut cluster, old, &keys[0]);
-    cluster.resume(NodeId(2));
-    cluster.resume(NodeId(3));
-    cluster.run(Duration::from_millis(20));
-    assert_eq!(cluster.done.remove(&call), Some(Ok(Answer::Buffered)));
-}
