@@ -85,14 +85,14 @@ pub(super) const ALL: &[Mutant] = mutants! {
     Core::StaleWaitCounts: "txn/deadlock", 0, "transaction-steps";
     Core::DeposedDetectorTrusted: "txn/detector", 1, "deadlocks";
     Core::EverybodyGivesWay: "txn/deadlock-calm", 0, "deadlocks";
-    Core::FenceSkipped: "zoo/transactions", 0, "strict-serializability";
+    Core::FenceSkipped: "zoo/transactions", 1, "strict-serializability";
     Core::OutcomeWithoutFence: "zoo/transactions", 0, "strict-serializability";
     Core::LockOverInFlightPut: "zoo/transactions", 3, "strict-serializability";
     Core::PreparedLocksForgotten: "zoo/transactions", 0, "panic";
     Core::ReaderPassesPrepared: "zoo/transactions", 1, "strict-serializability";
-    Core::ReadAheadOfStamps: "zoo/readers", 2, "reads-by-timestamp";
+    Core::ReadAheadOfStamps: "zoo/readers", 0, "reads-by-timestamp";
     Core::ReadPassesProposed: "zoo/readers", 1, "reads-by-timestamp";
-    Core::ReadPassesInFlight: "zoo/readers", 1, "reads-by-timestamp";
+    Core::ReadPassesInFlight: "zoo/readers", 0, "reads-by-timestamp";
     Core::BatchUnconfirmed: "txn/batched-reads", 0, "fresh-answers";
     Core::BatchPassesPrepared: "txn/batched-reads", 0, "batched-reads";
     Core::MetaIgnoresZones: "zones/near", 0, "zones";
@@ -172,7 +172,7 @@ pub(super) const ALL: &[Mutant] = mutants! {
     Core::StageLeftOut: "operations/diagnosis", 0, "panic";
     Core::SyncCountsAsMajority: "operations/diagnosis", 0, "diagnosis";
     Core::PutKeepsExpiry: "values/expiry", 0, "typed-values";
-    Core::SweepPassesPrepared: "values/expiry", 3, "panic";
+    Core::SweepPassesPrepared: "values/expiry", 2, "panic";
     Core::SweepLeavesNodes: "values/lists", 0, "convergence";
     Core::ChunkGapUnfilled: "values/large-strings", 0, "large-strings";
     Core::ReplacedStringKeepsChunks: "values/bulk", 0, "convergence";
@@ -214,7 +214,7 @@ pub(super) const ALL: &[Mutant] = mutants! {
     Core::PrefixUnlocked: "sql/races", 1, "sums";
     Core::QueryIgnoresOwnWrites: "sql/races", 0, "sums";
     Core::PartialSumReplaces: "sql/races", 2, "sums";
-    Core::QueryShowsExpired: "sql/races", 1, "queries";
+    Core::QueryShowsExpired: "sql/races", 0, "queries";
     Core::SpansAscend: "sql/races", 0, "queries";
     Core::HalfStatementCommits: "sql/races", 0, "sums";
     Core::MixedBatch: "access/races", 0, "rights";
@@ -256,7 +256,7 @@ pub(super) const ALL: &[Mutant] = mutants! {
     Core::ReadsApart: "redis/moves", 0, "strict-serializability";
     Core::FailedBatchAnswered: "redis/partitions", 0, "strict-serializability";
     Core::MoveApart: "redis/commands", 0, "redis-commands";
-    Core::ArrivedCommandsDropped: "redis/commands", 17, "redis-commands";
+    Core::ArrivedCommandsDropped: "redis/commands", 16, "redis-commands";
     Core::GoneClientPops: "redis/commands", 10, "redis-commands";
     Core::WaitEndsEarly: "redis/commands", 0, "redis-blocking";
     Core::UnseenKeyEmpty: "regression/key-left-unseen", 10, "redis-blocking";
