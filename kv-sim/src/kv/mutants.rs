@@ -259,13 +259,13 @@ pub(super) const ALL: &[Mutant] = mutants! {
     Core::ArrivedCommandsDropped: "redis/commands", 16, "redis-commands";
     Core::GoneClientPops: "redis/commands", 10, "redis-commands";
     Core::WaitEndsEarly: "redis/commands", 0, "redis-blocking";
-    Core::UnseenKeyEmpty: "regression/key-left-unseen", 10, "redis-blocking";
+    Core::UnseenKeyEmpty: "regression/key-left-unseen", 53, "redis-blocking";
     Core::PrepareWakesNobody: "redis/commands", 1, "redis-blocking";
     Core::TurnWaitsForTick: "redis/commands", 1, "redis-blocking";
     Core::MessageCopyDelivered: "redis/topics-faults", 0, "redis-topics";
     Core::MessagesReversed: "redis/topics", 0, "redis-topics";
     Core::PublishedBeforeCommit: "redis/topics", 0, "redis-topics";
-    Core::SubscribedBeforeHeard: "redis/topics", 2, "redis-topics";
+    Core::SubscribedBeforeHeard: "redis/topics", 6, "redis-topics";
     Core::PatternHearsAll: "redis/topics", 0, "redis-topics";
     Core::IsolatedNodeNamesItself: "gray/redis-node-cut-off", 0, "redis-failover";
     Core::BlockedBeforeHeard: "regression/listed-before-heard", 161, "queue-order";
