@@ -274,10 +274,10 @@ pub(super) const ALL: &[Mutant] = mutants! {
     Core::DraftForgetsUpdate: "redis/commands", 0, "redis-commands";
     Core::DraftsKeptOverRetry: "redis/crashes", 0, "strict-serializability";
     Core::UsedKeyFreed: "redis/crashes", 10, "strict-serializability";
-    Core::FetchLocksFirstKey: "redis/crashes", 4, "strict-serializability";
-    Core::AnsweredBeforeGroup: "redis/moves", 0, "strict-serializability";
+    Core::FetchLocksFirstKey: "redis/crashes", 2, "strict-serializability";
+    Core::AnsweredBeforeGroup: "redis/moves", 26, "strict-serializability";
     Core::MemberRunsTwice: "redis/crashes", 0, "strict-serializability";
-    Core::DraftsUnconfirmed: "zoo/frozen-scripts", 4, "strict-serializability";
+    Core::DraftsUnconfirmed: "zoo/frozen-scripts", 2, "strict-serializability";
     Core::BatchDropsLifetime: "redis/commands", 1, "redis-commands";
     Core::CrowdAwaitedForEver: "redis/crowds", 0, "convergence";
     Core::SharingIgnoresFeed: "redis/sharing", 0, "redis-sharing";
@@ -295,7 +295,7 @@ pub(super) const ALL: &[Mutant] = mutants! {
     Core::LearnerPromotedEarly: "leaders/decisions", 0, "member-changes";
     Core::QuorumRiskIgnored: "membership/unreachable", 0, "member-changes";
     Core::TransferNeverGivenUp: "leaders/decisions", 3, "majority-progress";
-    Core::RetiredSwept: "values/mixed", 5, "typed-values";
+    Core::RetiredSwept: "values/mixed", 0, "typed-values";
     Core::OwnClockFollowed: "operations/wrong-clock", 3, "clock-part";
     Core::EarlierCopyTrusted: "operations/copies", 6, "contradiction";
     Core::VerdictsNotAwaited: "operations/copies", 1, "originals";
@@ -387,9 +387,9 @@ pub(super) const ALL: &[Mutant] = mutants! {
     Core::YoungestServedFirst: "contention/native", 0, "goals";
     Core::RetryLosesElapsedTime: "contention/native", 0, "goals";
     Core::ReadOnlyCommitUnconfirmed: "zoo/frozen-reads", 1, "strict-serializability";
-    Core::OneShardConfirmed: "zoo/frozen-reads", 12, "strict-serializability";
-    Core::ErrorUnconfirmed: "zoo/frozen-reads", 23, "strict-serializability";
-    Core::ConfirmationIgnoresGrant: "zoo/frozen-reads", 6, "strict-serializability";
+    Core::OneShardConfirmed: "zoo/frozen-reads", 0, "strict-serializability";
+    Core::ErrorUnconfirmed: "zoo/frozen-reads", 4, "strict-serializability";
+    Core::ConfirmationIgnoresGrant: "zoo/frozen-reads", 7, "strict-serializability";
 };
 
 /// Returns whether `id` names a mutant of kv-types or one in the table, which lists all those of the layers.
