@@ -783,6 +783,6 @@ fn check_total(what: &str, size: usize, size_max: usize) -> Result<(), CallError
 /// Returns whether a transaction's operations on a key begin by replacing it, whatever it holds. No result then depends
 /// on whether the stored value expires before the commit.
 pub(super) fn overwrites(earlier: &Script, ops: &[Op]) -> bool {
-    let first: Option<&Op> = earlier.steps.first().map(|(_, op)| op).or(ops.first());
+    let first: Option<&Op> = earlier.steps.first().map(|(_, op)| op).or_else(|| ops.first());
     matches!(first, Some(Op::String(StringOp::Set(_, Only::Always, lifetime))) if *lifetime != Lifetime::Keep)
 }

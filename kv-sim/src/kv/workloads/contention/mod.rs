@@ -31,8 +31,9 @@ const AMOUNT_MAX: u64 = 20;
 const PAUSE: Duration = Duration::from_millis(50);
 
 pub(super) const NATIVE: Contention = Contention("contention-native", &[Api::Native]);
-pub(super) const REDIS: Contention = Contention("contention-redis", &[Api::Multi, Api::Script]);
-pub(super) const SQL: Contention = Contention("contention-sql", &[Api::Sql]);
+pub(super) const REDIS: Contention =
+    Contention("contention-redis", &[Api::Multi, Api::Script, Api::UndeclaredScript]);
+pub(super) const SQL: Contention = Contention("contention-sql", &[Api::Sql, Api::SqlScan]);
 pub(super) const MIXED: Contention = Contention(
     "contention-mixed",
     &[Api::Native, Api::Multi, Api::Sql, Api::Script, Api::OldNative],
@@ -45,7 +46,11 @@ enum Api {
     OldNative,
     Multi,
     Script,
+    /// A script that does not declare its keys, and so locks them in no particular order.
+    UndeclaredScript,
     Sql,
+    /// A statement that finds its rows by a scan, which locks the table for reading first.
+    SqlScan,
 }
 
 /// A kind, with the APIs that its clients use in turn.
@@ -74,7 +79,7 @@ impl Workload for Contention {
             account_count: scenario.workload.keys,
             rng: Rng::fork(boot.seed, "operations", 0),
         };
-        if matches!(api, Api::Multi | Api::Script) {
+        if matches!(api, Api::Multi | Api::Script | Api::UndeclaredScript) {
             return redis::spawn(scenario, &boot, bank, api);
         }
         let sends_hints = api != Api::OldNative;
@@ -126,7 +131,7 @@ fn wrong_sum(balances: &[i64]) -> Option<String> {
 async fn run(store: Store, mut bank: Bank, api: Api, share: Share, scenario: Scenario) {
     let time_limit = Duration::from_nanos(scenario.workload.operation_timeout);
     let mut sql = Engine::default().session(store.clone(), KeyspaceId::DEFAULT);
-    if api == Api::Sql {
+    if matches!(api, Api::Sql | Api::SqlScan) {
         open_accounts(&store, &mut sql, &bank).await;
     }
     let mut pause = Duration::ZERO;
@@ -136,7 +141,9 @@ async fn run(store: Store, mut bank: Bank, api: Api, share: Share, scenario: Sce
             None => completion(audit(&store, &bank).await),
             Some(transfer) => {
                 let completion = match api {
-                    Api::Sql => completion(sql.query(&update(&transfer), &[]).await),
+                    Api::Sql | Api::SqlScan => {
+                        completion(sql.query(&update(&transfer, api), &[]).await)
+                    }
                     _ => completion(transfer_natively(&store, &transfer, time_limit).await),
                 };
                 tasks::judge(
@@ -195,10 +202,11 @@ async fn open_accounts(store: &Store, sql: &mut Session<Store>, bank: &Bank) {
     }
 }
 
-fn update([(from, debit), (to, credit)]: &Transfer) -> String {
+fn update([(from, debit), (to, credit)]: &Transfer, api: Api) -> String {
+    let name = if api == Api::SqlScan { "lower(key)" } else { "key" };
     format!(
         "UPDATE accounts SET balance = balance + CASE key WHEN '{from}' THEN {debit} ELSE {credit} END \
-         WHERE key IN ('{from}', '{to}')"
+         WHERE {name} IN ('{from}', '{to}')"
     )
 }
 

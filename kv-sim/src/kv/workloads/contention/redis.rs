@@ -11,6 +11,8 @@ use crate::kv::workloads::redis::{self, Port, Program, words};
 use crate::scenario::Scenario;
 
 const SCRIPT: &str = "for i = 1, 2 do redis.call('HINCRBY', KEYS[i], 'balance', ARGV[i]) end";
+const UNDECLARED_SCRIPT: &str =
+    "for i = 1, 2 do redis.call('HINCRBY', ARGV[i], 'balance', ARGV[i + 2]) end";
 
 pub(super) fn spawn(scenario: &Scenario, boot: &Boot, bank: Bank, api: Api) -> Box<dyn Caller> {
     redis::spawn(scenario, boot, |port, _| Teller {
@@ -35,7 +37,9 @@ struct Teller {
 impl Teller {
     fn send(&mut self, port: &mut Port) {
         let (commands, proof) = match self.bank.draw() {
-            Some(transfer) if self.api == Api::Script => (vec![eval(transfer)], Proof::Transfer),
+            Some(transfer) if self.api != Api::Multi => {
+                (vec![eval(transfer, self.api)], Proof::Transfer)
+            }
             Some(transfer) => {
                 let adds =
                     transfer.map(|(account, amount)| format!("HINCRBY {account} balance {amount}"));
@@ -72,8 +76,18 @@ impl Teller {
     }
 }
 
-fn eval([(from, debit), (to, credit)]: Transfer) -> Vec<String> {
-    vec!["EVAL".into(), SCRIPT.into(), "2".into(), from, to, debit.to_string(), credit.to_string()]
+fn eval([(from, debit), (to, credit)]: Transfer, api: Api) -> Vec<String> {
+    let (script, key_count) =
+        if api == Api::Script { (SCRIPT, "2") } else { (UNDECLARED_SCRIPT, "0") };
+    vec![
+        "EVAL".into(),
+        script.into(),
+        key_count.into(),
+        from,
+        to,
+        debit.to_string(),
+        credit.to_string(),
+    ]
 }
 
 fn multi(commands: impl IntoIterator<Item = String>) -> Vec<Vec<String>> {
