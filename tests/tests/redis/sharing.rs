@@ -263,8 +263,7 @@ fn a_ttl_starts_after_its_command_was_sent_and_after_a_slow_script_before_it() {
             assert!(times.is_sorted(), "{times:?}");
         }
     });
-    let wait: &str = "local function now() local t=redis.call('time') return t[1]*1e3+t[2]/1e3 end \
-        local begin=now() while now()<begin+400 do for i=1,2e3 do end end";
+    let wait: &str = "local begin=os.clock() while os.clock()<begin+0.4 do end";
     let mut connection: Connection = cluster.redis(0);
     let before: i64 = read(&mut connection, &[eval(stamp, "a")]);
     let after: i64 = read(&mut connection, &[command("INCR a"), eval(wait, "b"), eval(stamp, "c")]);

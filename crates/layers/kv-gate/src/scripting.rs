@@ -38,6 +38,8 @@ pub(crate) struct Scripting {
     pub(crate) is_last_run: bool,
     /// True while a script runs, which sees the replies of its commands before the commit.
     pub(crate) is_running: bool,
+    /// The Unix time at which the running script began. As in Redis, `TIME` stands still within it.
+    pub(crate) began_at: Duration,
     /// The part of the client's memory that the scripts of this attempt hold outside of Lua.
     held_bytes: usize,
 }
@@ -85,6 +87,7 @@ pub(crate) async fn run(cx: &mut Cx, program: &Program, entry: Entry, may_write:
     // A script cannot wait, and its `SELECT` and its version of the protocol end with it.
     let outer = (cx.database, cx.is_resp3, mem::replace(&mut cx.attempt, Attempt::Last));
     cx.scripting.is_running = true;
+    cx.scripting.began_at = cx.shared.with(|state| state.unix_time);
     let result: Result = follow(cx, script, may_write).await;
     cx.scripting.is_running = false;
     (cx.database, cx.is_resp3, cx.attempt) = outer;

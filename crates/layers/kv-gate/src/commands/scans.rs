@@ -3,6 +3,7 @@
 //! Libraries take a cursor for a number, and no key fits into one. So a cursor names an entry of a bounded
 //! table of this gate. One that is not there is an error, and never an early end.
 
+use std::cmp::Ordering;
 use std::ops::Bound;
 
 use bytes::Bytes;
@@ -193,6 +194,11 @@ pub(super) async fn zscan(cx: &mut Cx, mut args: Args) -> Result {
     let range = SortedOp::Range { span, from: End::Front, skip: 0, limit: count + 1 };
     let mut members = cx.run(&key, Op::Sorted(range)).await?.scored();
     let next = members.split_off(members.len().min(count as usize)).pop().map(|(member, _)| member);
+    // Redis returns a small sorted set in the order of its scores, and libraries rely on that.
+    if scan.from.is_empty() && next.is_none() {
+        members
+            .sort_by(|(_, one), (_, other)| one.0.partial_cmp(&other.0).unwrap_or(Ordering::Equal));
+    }
     let scored = members.into_iter().map(|(name, score)| (name, Some(score_text(score.0).into())));
     Ok(scan.reply(cx, scored.collect(), next))
 }

@@ -73,7 +73,8 @@ pub(super) async fn refuse(_: &mut Cx, _: Args, why: &str) -> Result {
 }
 
 pub(super) async fn time(cx: &mut Cx, _: Args) -> Result {
-    let time = cx.shared.with(|state| state.unix_time);
+    let now = cx.shared.with(|state| state.unix_time);
+    let time = if cx.scripting.is_running { cx.scripting.began_at } else { now };
     Ok(Reply::array([time.as_secs(), time.subsec_micros().into()].map(Reply::text)))
 }
 

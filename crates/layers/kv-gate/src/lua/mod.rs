@@ -181,6 +181,11 @@ impl Interpreter {
         let abort = |_: &Lua, message: String| Err::<(), _>(Abort::limit(&message));
         host.set("abort", lua.create_function(abort)?)?;
         host.set("sha1hex", lua.create_function(|_, text: mlua::BString| Ok(digest_of(&text)))?)?;
+        host.set(
+            "number_text",
+            lua.create_function(|_, number: f64| Ok(numbers::argument_text(number)))?,
+        )?;
+        host.set("clock", lua.create_function(move |_, ()| Ok(stopwatch().as_secs_f64()))?)?;
         let signal = Arc::clone(&brake);
         let find = move |lua: &Lua,
                          (text, pattern, from, is_plain): (

@@ -5,6 +5,23 @@ use mlua::{BString, Error, Lua, LuaString, Result, Table, Value};
 use super::Abort;
 use super::convert::Budget;
 
+/// A number as the argument of a command: the shortest text that reads back as the same number, laid out as in Redis.
+pub(super) fn argument_text(number: f64) -> String {
+    if number.fract() == 0.0 && number.abs() <= (i64::MAX / 2) as f64 {
+        return (number as i64).to_string();
+    }
+    let scientific: String = format!("{number:e}");
+    let Some((digits, exponent)) = scientific.split_once('e') else {
+        return scientific.to_lowercase();
+    };
+    let exponent: i32 = exponent.parse().unwrap_or(0);
+    let trailing_zeros: i32 =
+        exponent + 1 - digits.bytes().filter(u8::is_ascii_digit).count() as i32;
+    let is_plain: bool =
+        (-6..8).contains(&trailing_zeros) || trailing_zeros < 0 && exponent.abs() < 4;
+    if is_plain { number.to_string() } else { format!("{digits}e{exponent:+}") }
+}
+
 /// The most fields of a format.
 const FIELDS_MAX: usize = 8_000;
 

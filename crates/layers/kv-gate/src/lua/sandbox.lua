@@ -103,7 +103,7 @@ local function command(...)
     if count == 0 then return { err = 'ERR Please specify at least one argument for this redis lib call' } end
     for at = 1, count do
         if type(words[at]) == 'number' then
-            words[at] = string.format('%.17g', words[at])
+            words[at] = host.number_text(words[at])
         elseif type(words[at]) ~= 'string' then
             return { err = 'ERR Lua redis lib command arguments must be strings or integers' }
         end
@@ -327,7 +327,7 @@ local visible = {
     xpcall = function(work, handler) return handled(handler, protect(work)) end,
     redis = freeze(redis), math = freeze(math), string = freeze(string), table = freeze(table),
     bit = freeze(bit), cjson = freeze(cjson), cmsgpack = freeze(cmsgpack), struct = freeze(struct),
-    coroutine = freeze(threads),
+    coroutine = freeze(threads), os = freeze({ clock = host.clock }),
     -- The collector serves all scripts of the interpreter, so none may stop or tune it.
     collectgarbage = function(option)
         host.check()

@@ -149,6 +149,7 @@ pub(in crate::commands) async fn xreadgroup(cx: &mut Cx, mut args: Args) -> Resu
     let mut changes: Vec<(&Key, Vec<Edit>)> = Vec::new();
     for (key, (facts, group), after) in sources {
         let seen = seen(cx, &group, consumer)?;
+        let consumer_cell: Bytes = [&group.consumers()[..], consumer].concat().into();
         let (entries, mut edits) = match after {
             None => deliver(cx, key, (facts, group), consumer, &read).await?,
             Some(after) => deliver_again(cx, key, &group, consumer, (after, read.count)).await?,
@@ -157,7 +158,11 @@ pub(in crate::commands) async fn xreadgroup(cx: &mut Cx, mut args: Args) -> Resu
         if !entries.is_empty() || after.is_some() {
             found.push((key.bytes.clone().into(), Reply::Array(entries)));
         }
-        if !edits.is_empty() || after.is_some() {
+        // A read that finds nothing writes only if it creates its consumer, so idle consumers cost no commits.
+        if !edits.is_empty()
+            || after.is_some()
+            || super::get(cx, key, vec![consumer_cell]).await?[0].is_none()
+        {
             edits.push(seen);
             changes.push((key, edits));
         }
