@@ -56,23 +56,26 @@ impl At {
         self.check(moment::millis(SystemTime::now()))
     }
 
-    /// The timestamp in the running cluster. An age counts from cluster time, which lags after an outage of all nodes.
+    /// The timestamp in the running cluster, whose time may have lagged behind the wall clocks then.
     pub(crate) fn in_cluster(self, session: &Session) -> Result<Timestamp, Failure> {
         if let Self::Version(version) = self {
             return Ok(version);
         }
         let now: Timestamp =
             session.client.wait(kv_task::catalog::timestamp(session.client.store()))?;
-        if now.millis().abs_diff(moment::millis(SystemTime::now())) > SKEW_MS_MAX {
+        let time = crate::time::fetch(session)?;
+        let wall_now_ms = now.millis() + time.known_lag_ms();
+        if wall_now_ms.abs_diff(moment::millis(SystemTime::now())) > SKEW_MS_MAX {
             warn(
                 session,
                 &format!(
-                    "--at refers to cluster time, which differs from this machine's clock and is now {}",
-                    shown(now)
+                    "--at refers to the cluster's time, which differs from this machine's clock and is now {}",
+                    shown(Timestamp::at_millis(wall_now_ms))
                 ),
             );
         }
-        Ok(self.check(now.millis())?.min(now))
+        let wall_ms = self.check(wall_now_ms)?.millis();
+        Ok(Self::Time(time.of_wall_time(wall_ms)).as_of(0).min(now))
     }
 
     /// A time in the future is usually one in the wrong zone, and would include the mistake that is to be undone.

@@ -17,19 +17,28 @@ use crate::args::BatchArgs;
 use crate::exit::ExitCode;
 use crate::failure::Failure;
 use crate::format::Format;
-use crate::output::{say, text_of};
+use crate::output::{say, text_of, warn};
 use crate::session::Session;
 use crate::txn::{self, Step};
-use crate::values::ValueCommand;
+use crate::values::{Shape, ValueCommand};
 use crate::{input, notation, words};
 
 /// The action of a line.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Action {
-    Get { key: Vec<u8> },
-    Put { key: Vec<u8>, value: Vec<u8> },
-    Delete { key: Vec<u8> },
+    Get {
+        key: Vec<u8>,
+    },
+    Put {
+        key: Vec<u8>,
+        value: Vec<u8>,
+    },
+    Delete {
+        key: Vec<u8>,
+    },
     Update(Request),
+    /// An update that does nothing unless a condition of its own holds, such as `put --nx`, with its line.
+    UpdateIf(Request, usize),
 }
 
 /// A line.
@@ -85,26 +94,49 @@ fn run_conditional(
 ) -> Result<ExitCode, Failure> {
     let otherwise = batch.otherwise.unwrap_or_default();
     let ops = |actions: &[Action]| actions.iter().cloned().map(Action::into_op).collect();
-    let result = session.client.txn(batch.compares, ops(&batch.then), ops(&otherwise))?;
+    let client = &session.client;
+    let (result, outputs) = client.wait(client.store().txn_with_outputs(
+        batch.compares,
+        ops(&batch.then),
+        ops(&otherwise),
+    ))?;
     let branch = if result.is_met { &batch.then } else { &otherwise };
     let keys = branch.iter().filter_map(Action::read_key);
     for (key, found) in keys.zip(&result.found) {
         session.style.print_found(key, found.as_ref(), out)?;
     }
-    print_end(session, result.is_met, result.version, out)
+    let lines = branch.iter().filter_map(|action| {
+        if let Action::UpdateIf(_, line) = action { Some(*line) } else { None }
+    });
+    let skipped = lines.zip(outputs).filter(|(_, output)| *output == false.into());
+    let not_applied: Vec<usize> = skipped.map(|(line, _)| line).collect();
+    for line in &not_applied {
+        warn(
+            session,
+            &format!(
+                "line {line} was not applied, but the rest of the batch was; to make the whole batch depend on a key, \
+             use if-absent, if-version or if-value"
+            ),
+        );
+    }
+    print_end(session, (result.is_met, &not_applied), result.version, out)
 }
 
 /// Tells which branch was done.
 fn print_end(
     session: &Session,
-    is_met: bool,
+    (is_met, not_applied): (bool, &[usize]),
     version: Option<Timestamp>,
     out: &mut dyn Write,
 ) -> Result<ExitCode, Failure> {
     match (session.style.format, version) {
         (Format::Json, version) => {
             let version = version.map(text_of);
-            writeln!(out, "{}", json!({ "committed": true, "met": is_met, "version": version }))?;
+            let mut answer = json!({ "committed": true, "met": is_met, "version": version });
+            if !not_applied.is_empty() {
+                answer["not_applied"] = json!(not_applied);
+            }
+            writeln!(out, "{answer}")?;
         }
         (Format::Text, Some(version)) => writeln!(out, "committed, version {version}")?,
         (Format::Text, None) if is_met => writeln!(out, "committed")?,
@@ -126,13 +158,14 @@ impl Action {
             Self::Put { key, value } => Op::put(key, value),
             Self::Delete { key } => Op::delete(key),
             Self::Update(request) => Op::update(request),
+            Self::UpdateIf(request, _) => Op::separate(request),
         }
     }
 
     fn read_key(&self) -> Option<&[u8]> {
         match self {
             Self::Get { key } => Some(key),
-            Self::Put { .. } | Self::Delete { .. } | Self::Update(_) => None,
+            Self::Put { .. } | Self::Delete { .. } | Self::Update(_) | Self::UpdateIf(..) => None,
         }
     }
 }
@@ -146,7 +179,7 @@ impl Batch {
         let mut batch = WriteBatch::new();
         for action in self.then.iter().cloned() {
             match action {
-                Action::Get { .. } => return None,
+                Action::Get { .. } | Action::UpdateIf(..) => return None,
                 Action::Put { key, value } => batch.put(key, value),
                 Action::Delete { key } => batch.delete(key),
                 Action::Update(request) => batch.update(request),
@@ -181,13 +214,13 @@ impl Batch {
 fn parse(text: &str) -> Result<Batch, String> {
     let mut batch = Batch::default();
     for (line, text) in input::lines(text) {
-        let parsed = parse_line(text).and_then(|parsed| batch.add(parsed));
+        let parsed = parse_line(text, line).and_then(|parsed| batch.add(parsed));
         parsed.map_err(|error| format!("line {line}: {error}"))?;
     }
     Ok(batch)
 }
 
-fn parse_line(text: &str) -> Result<Line, String> {
+fn parse_line(text: &str, number: usize) -> Result<Line, String> {
     let words = words::split_without_options(text)?;
     let bytes_at = |at: usize| words.get(at).map_or(0, Vec::len);
     kv_transfer::record::check_sizes(bytes_at(1), bytes_at(2))?;
@@ -205,9 +238,9 @@ fn parse_line(text: &str) -> Result<Line, String> {
         }
         [b"if-absent", key] => Line::If(Compare::absent(key.to_vec())),
         [b"else"] => Line::Else,
-        [b"put" | b"set", _, _, [b'-', b'-', ..], ..] => Line::Do(update(text)?),
+        [b"put" | b"set", _, _, [b'-', b'-', ..], ..] => Line::Do(update(text, number)?),
         [verb, ..] if str::from_utf8(verb).is_ok_and(ValueCommand::has_subcommand) => {
-            Line::Do(update(text)?)
+            Line::Do(update(text, number)?)
         }
         _ => return Err(complaint(words.first().map_or(b"", Vec::as_slice))),
     };
@@ -215,8 +248,14 @@ fn parse_line(text: &str) -> Result<Line, String> {
 }
 
 /// A typed update, in the words of the prompt.
-fn update(text: &str) -> Result<Action, String> {
+fn update(text: &str, number: usize) -> Result<Action, String> {
+    let conditions = ["--nx", "--xx", "--gt", "--lt"];
+    let has_condition =
+        words::split(text)?.iter().any(|word| conditions.iter().any(|it| word == it));
     match txn::parse_line(text)? {
+        Step::Typed(job) if has_condition && job.shape == Shape::Applied => {
+            Ok(Action::UpdateIf(job.request, number))
+        }
         Step::Typed(job) if job.request.is_update() => Ok(Action::Update(job.request)),
         Step::Guarded(..) => Err("a guard applies to the whole batch; run 'batch --guard'".into()),
         Step::Leased(..) => Err("a batch cannot attach keys to a lease; use 'txn --file'".into()),

@@ -181,6 +181,8 @@ fn cluster(
             members::leave(session, Change::Replace { old, new }, how, out)
         }
         ClusterCommand::Upgrade { check } => upgrade::run(session, check, out),
+        ClusterCommand::Time { step: false, .. } => crate::time::show(session, out),
+        ClusterCommand::Time { step: true, yes } => crate::time::step(session, yes, out),
         ClusterCommand::SetReplicas { count, no_wait } => {
             members::set_replicas(session, count, no_wait, out)
         }

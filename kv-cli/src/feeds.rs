@@ -10,8 +10,10 @@ use std::process::{Command, ExitStatus, Stdio};
 use std::thread;
 use std::time::Duration;
 
+use kv_client::Bytes;
 use kv_client::feeds::{Change, Event, Feed, ScopedCursor, Start, Subject, Watch};
 use kv_client::{ClientError, Timestamp};
+use kv_types::values::Kind;
 use serde_json::{Value as Json, json};
 
 use crate::args::{FeedCommand, WatchArgs};
@@ -202,6 +204,20 @@ fn print(
     Ok(())
 }
 
+/// The string that a change has left, for a feed without values. If that version is too old, it is the present one.
+fn fetch_value(
+    session: &Session,
+    key: &Bytes,
+    version: Timestamp,
+) -> Result<Option<Bytes>, Failure> {
+    let then = session.client.begin_read_only_at(version).get(key.clone());
+    let found = match then.or_else(|_| session.client.get(key.clone())) {
+        Err(error) if error.kind() == Some(kv_types::values::ErrorKind::WrongType) => None,
+        found => found?,
+    };
+    Ok(found.map(|kv_client::Found { value: kv_client::Value::String(value), .. }| value))
+}
+
 /// Runs the user's command for a change. Key and value never pass through a shell.
 fn run(
     session: &Session,
@@ -216,11 +232,20 @@ fn run(
         done: format!("the commits before version {version}"),
         next: "Fix the command, then resume with --cursor-file or --after.",
     };
+    let mut value: Option<Bytes> = change.value.clone();
+    if value.is_none() && change.kind == Some(Kind::String) {
+        value = fetch_value(session, &change.key, version)?;
+        // Empty input would look like an empty value, and the deletion is still to come.
+        if value.is_none() {
+            return Ok(());
+        }
+    }
     let mut execute = || -> io::Result<ExitStatus> {
         let mut launcher: Command = job::launcher(session, command)?;
         launcher
             .stdin(Stdio::piped())
             .env("KV_CHANGE", change.effect())
+            .env("KV_TYPE", change.kind.map(|kind| kind.to_string()).unwrap_or_default())
             .env("KV_VERSION", version.to_string());
         // An environment variable cannot contain a zero byte.
         match change.key.contains(&0) {
@@ -228,7 +253,7 @@ fn run(
             false => launcher.env("KV_KEY", OsStr::from_bytes(&change.key)),
         };
         let mut job = Job::start(&mut launcher, watchdog, None)?;
-        if let (Some(mut input), Some(value)) = (job.stdin.take(), change.value.clone()) {
+        if let (Some(mut input), Some(value)) = (job.stdin.take(), value.clone()) {
             // The command need not read its input, and may first wait for the terminal.
             thread::Builder::new().spawn(move || input.write_all(&value))?;
         }

@@ -46,6 +46,9 @@ pub(crate) fn run(
                     if has_v2_types { "0.4.0" } else { "0.3.0" }
                 ));
             }
+            warnings(session, &definition)
+                .iter()
+                .for_each(|warning| output::warn(session, warning));
             (definition.name, "created")
         }
         IndexCommand::Rebuild { name } => {
@@ -58,6 +61,24 @@ pub(crate) fn run(
         }
     };
     session.style.print(done, &json!({ "index": name, done: true }), out)
+}
+
+/// The values that a new unique index cannot check, and the tables that cannot use an index. The index exists, so a
+/// failure to find out is ignored.
+fn warnings(session: &Session, definition: &Definition) -> Vec<String> {
+    let Ok(index) = session.client.index(&definition.name) else { return Vec::new() };
+    let tables = session.client.sql().tables().unwrap_or_default();
+    let mut warnings: Vec<String> = tables
+        .iter()
+        .filter_map(|table| table.index_warning(&definition.name, index.shape()))
+        .collect();
+    if definition.is_unique
+        && let Ok(survey) =
+            session.client.begin_read_only().and_then(|snapshot| snapshot.survey_index(&index))
+    {
+        warnings.extend(survey.uniqueness_warnings());
+    }
+    warnings
 }
 
 fn definition(CreateArgs { name, prefix, field, path, unique }: CreateArgs) -> Definition {

@@ -19,7 +19,7 @@ pub(crate) fn put(
     args: PutArgs,
     out: &mut dyn Write,
 ) -> Result<ExitCode, Failure> {
-    let (options, lease) = (args.options, args.lease);
+    let (options, lease, is_sticky) = (args.options, args.lease, args.sticky);
     let (key, value) = input::entry(args, !session.is_prompt).map_err(Failure::Usage)?;
     if let Some(job) = options.job(&key, &value) {
         return typed(session, job, out);
@@ -27,15 +27,44 @@ pub(crate) fn put(
     let version = match lease {
         Some(lease) => {
             let (_, version) = session.client.transact_with_retries(u32::MAX, |txn| {
-                txn.attach(lease, key.clone())?;
+                attach(txn, lease, key.clone(), is_sticky)?;
                 txn.put(key.clone(), value.clone())
             })?;
+            if !is_sticky {
+                warn_of_default_ttl(session);
+            }
             version.unwrap_or_default()
         }
         None => session.client.put(key.clone(), value)?,
     };
     let answer = json!({ "key": output::bytes(&key), "version": version.to_string() });
     session.style.print(&format!("ok, version {version}"), &answer, out)
+}
+
+pub(crate) fn attach(
+    txn: &mut kv_client::blocking::Transaction,
+    lease: kv_types::lease::LeaseId,
+    key: Vec<u8>,
+    is_sticky: bool,
+) -> Result<(), kv_client::ClientError> {
+    if is_sticky { txn.attach_sticky(lease, key) } else { txn.attach(lease, key) }
+}
+
+/// Warns that a leased key may expire before its lease does. The write has succeeded, so a failure is ignored.
+fn warn_of_default_ttl(session: &Session) {
+    let id = session.client.keyspace_id();
+    let view = (id != kv_types::id::KeyspaceId::DEFAULT)
+        .then(|| session.client.keyspaces().ok())
+        .flatten();
+    if view
+        .and_then(|view| view.catalog.get(id)?.setting(kv_client::Setting::DefaultTtlMs))
+        .is_some()
+    {
+        output::warn(
+            session,
+            "the key has the keyspace's default TTL, and may expire before its lease; --sticky avoids that",
+        );
+    }
 }
 
 /// Prints the content of a key.

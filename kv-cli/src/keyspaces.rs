@@ -88,6 +88,11 @@ pub(crate) fn run(
     };
     if !is_followed && style.format == Format::Text {
         output::say("some shards are unreachable; they will apply the change when they recover");
+        if done == "created" {
+            output::say(
+                "if a dropped keyspace had this name, the new one may inherit its SQL tables; check with SHOW TABLES",
+            );
+        }
     }
     style.print(done, &json!({ "keyspace": name, done: true, "all_shards": is_followed }), out)
 }

@@ -286,6 +286,9 @@ impl Holder<'_> {
     fn start(&self, lock: &Lock, deadlines: Deadlines) -> io::Result<(Job, Watchdog)> {
         let mut guard: OsString = self.args.name.clone();
         guard.push(format!(":{}", lock.token()));
+        if self.args.kill_descendants {
+            job::track_descendants(format!("KV_JOB_{}_{}", std::process::id(), lock.token()));
+        }
         let mut launcher: Command = job::launcher(self.session, &self.args.command)?;
         launcher.env("KV_LOCK_TOKEN", lock.token().to_string()).env("KV_GUARD", guard);
         launcher.env("KV_LOCK_KEYSPACE", self.session.keyspace_name());

@@ -45,6 +45,7 @@ mod shards;
 mod sql;
 mod status;
 mod temporary;
+mod time;
 mod transfer;
 mod txn;
 mod upgrade;

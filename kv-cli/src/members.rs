@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use kv_client::ClientError;
 use kv_router::CallError;
 use kv_types::availability::REACHABLE_WITHIN;
-use kv_types::availability::{QuorumRisk, risk_of};
+use kv_types::availability::{QuorumRisk, replicas_given_up, risk_of};
 use kv_types::cluster::{ClusterMap, MetaError};
 use kv_types::group::Role;
 use kv_types::id::{NodeId, ShardId};
@@ -46,6 +46,7 @@ pub(crate) fn plan(
         let reachable = nodes::reachable(&session.client, &planned.map);
         loss = Loss::of(&planned.map, old, &reachable);
         needs_force = eventual_loss(session, old, reachable.contains(&old))
+            .or_else(|| replicas_given_up(&planned.map, &planned.zones, change, &planned.moves))
             .or_else(|| Some(risk_of(&planned.map, &planned.moves, &reachable)?.to_string()));
     }
     match session.style.format {
@@ -159,6 +160,10 @@ pub(crate) fn leave(
     if let Some(loss) = Loss::of(&planned.map, old, &reachable) {
         // Its shards could never move away, so it would be leaving for ever.
         return Err(Failure::Usage(format!("cannot remove {old}: {loss}, then retry")));
+    }
+    let given_up = replicas_given_up(&planned.map, &planned.zones, change, &planned.moves);
+    if let Some(what) = given_up.filter(|_| !how.force) {
+        return Err(Failure::Usage(what));
     }
     let risk = risk_of(&planned.map, &planned.moves, &reachable);
     let loss: Option<String> = eventual_loss(session, old, reachable.contains(&old));

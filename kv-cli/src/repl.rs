@@ -26,6 +26,7 @@ use crate::txn::{self, Step};
 use crate::{commands, input, notation, usage, words};
 
 /// True if commands are steps of a transaction.
+#[expect(clippy::large_enum_variant, reason = "there is one per prompt")]
 enum Block {
     /// They are not.
     None,

@@ -77,7 +77,17 @@ impl Session {
         guard: Option<Guard>,
         work: impl FnOnce(&mut Self) -> ExitCode,
     ) -> ExitCode {
-        let Some(guard) = guard else { return work(self) };
+        let Some(guard) = guard else {
+            let of_lock =
+                std::env::var("KV_LOCK_KEYSPACE").ok().filter(|_| self.keyspace.is_none());
+            if let Some(keyspace) = of_lock.filter(|keyspace| keyspace != DEFAULT_NAME) {
+                self.remark(&format!(
+                    "kv: using keyspace '{DEFAULT_NAME}', but the enclosing lock and commands with --guard use \
+                     '{keyspace}'; pass --keyspace to choose"
+                ));
+            }
+            return work(self);
+        };
         let unguarded: (Client, Option<String>) = (self.client.clone(), self.keyspace.clone());
         let code: ExitCode = match self.guarded_client(guard) {
             Ok(client) => {

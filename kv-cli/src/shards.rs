@@ -3,10 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::Write;
 
-use kv_types::availability::{copies, few_copies, survives_without};
+use kv_types::availability::{FewCopies, copies, few_copies_with_zones, survives_without};
 use kv_types::cluster::{ClusterMap, ShardEntry};
 use kv_types::group::Role;
 use kv_types::id::{NodeId, ShardId, Term};
+use kv_types::zones::Zones;
 use serde_json::{Value as Json, json};
 
 use crate::failure::Failure;
@@ -21,11 +22,13 @@ pub(crate) struct Shards<'a> {
     reachable: BTreeSet<NodeId>,
     /// Nodes that answer, but are behind a shard's leader, cut off from it, or without the replica.
     catching_up: BTreeSet<(NodeId, ShardId)>,
+    pub(crate) few_copies: Option<FewCopies>,
 }
 
 impl<'a> Shards<'a> {
     /// Puts the map and the answers together.
-    pub(crate) fn new(map: &'a ClusterMap, rows: &[Row]) -> Self {
+    pub(crate) fn new(map: &'a ClusterMap, zones: &Zones, rows: &[Row]) -> Self {
+        let few_copies = few_copies_with_zones(map, Some(zones));
         let mut leaders = BTreeMap::new();
         for status in rows.iter().filter_map(Row::status) {
             for held in status.shards.iter().filter(|held| held.role == Role::Leader) {
@@ -41,7 +44,13 @@ impl<'a> Shards<'a> {
             let cut_off = leaders.keys().filter(|shard| !status.knows_leader_of(**shard));
             catching_up.extend(cut_off.chain(&row.catching_up).map(|shard| (node, *shard)));
         }
-        Self { map, leaders, reachable: well.filter_map(Row::member_id).collect(), catching_up }
+        Self {
+            map,
+            few_copies,
+            leaders,
+            reachable: well.filter_map(Row::member_id).collect(),
+            catching_up,
+        }
     }
 
     fn survives(&self, entry: &ShardEntry) -> Option<usize> {
@@ -129,7 +138,7 @@ impl<'a> Shards<'a> {
         for (_, loss) in self.losses() {
             writeln!(out, "{loss}")?;
         }
-        if let Some(few) = few_copies(map) {
+        if let Some(few) = &self.few_copies {
             writeln!(out, "{few}")?;
         }
         let moving = map.shards.iter().filter(|entry| progress(entry).is_some()).count();

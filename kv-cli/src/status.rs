@@ -6,7 +6,6 @@ use std::io::Write;
 
 use kv_client::blocking::Client;
 use kv_types::access::Login;
-use kv_types::availability::few_copies;
 use kv_types::cluster::ClusterMap;
 use kv_types::observe::{Topic, ZoneView};
 use serde_json::json;
@@ -34,7 +33,7 @@ pub(crate) fn print(session: &Session, out: &mut dyn Write) -> Result<ExitCode, 
     {
         return Err(error.into());
     }
-    let shards = map.map(|map| Shards::new(map, &rows));
+    let shards = map.map(|map| Shards::new(map, &crate::zones::fetch(&session.client, map), &rows));
     // Only a reader of all keys gets reports, which in an open cluster everybody is.
     let overview =
         map.and_then(|_| session.client.with_deadline(nodes::NODE_DEADLINE).overview().ok());
@@ -57,7 +56,7 @@ pub(crate) fn print(session: &Session, out: &mut dyn Write) -> Result<ExitCode, 
                 "shards_without_leader": without_leader.iter().map(|shard| shard.0).collect::<Vec<_>>(),
                 "nodes": rows.iter().map(Row::json).collect::<Vec<_>>(),
                 "shards": shards.as_ref().map(Shards::json),
-                "few_copies": map.and_then(few_copies).map(|few| json!({
+                "few_copies": shards.as_ref().and_then(|shards| shards.few_copies.as_ref()).map(|few| json!({
                     "shards": few.shards.iter().map(|shard| shard.0).collect::<Vec<_>>(),
                     "copies": few.copies,
                     "next": few.remedy.to_string(),

@@ -52,8 +52,17 @@ pub(crate) enum Step {
     Typed(Job),
     /// A step with `--guard`, which fences the whole transaction.
     Guarded(Guard, Box<Self>),
-    /// A put with `--lease`.
-    Leased(LeaseId, Box<Self>),
+    /// A put with `--lease`, and true if it is `--sticky`.
+    Leased((LeaseId, bool), Box<Self>),
+    /// Lists the keys of all types in a range.
+    Keys {
+        /// The range.
+        range: KeyRange,
+        /// Limit of the number of keys.
+        limit: u64,
+        /// True for descending order.
+        is_reverse: bool,
+    },
     /// Reads a range.
     Scan {
         /// The range.
@@ -69,6 +78,7 @@ enum Answer {
     Buffered,
     Cas(CasResult),
     Rows(Vec<Row>),
+    Keys(Vec<kv_client::Bytes>),
     Typed(Shape, Output),
 }
 
@@ -81,7 +91,7 @@ impl Step {
             }
             LineCommand::Other(Command::Get(args)) => Self::get(args)?,
             LineCommand::Other(Command::Put(args)) => {
-                let (options, lease) = (args.options, args.lease);
+                let (options, lease) = (args.options, args.lease.map(|id| (id, args.sticky)));
                 let (key, value) = input::entry(args, false)?;
                 match (options.job(&key, &value), lease) {
                     (Some(job), _) => Self::Typed(job),
@@ -114,9 +124,17 @@ impl Step {
             LineCommand::Other(Command::Scan(args)) => {
                 Self::Scan { range: args.range(), limit: args.limit.unwrap_or(u64::MAX) }
             }
+            LineCommand::Other(Command::Keys(args)) => {
+                let scan = ScanArgs::from(args.selection);
+                if args.long || scan.at.is_some() {
+                    return Err("keys does not accept --long or --at in a transaction".into());
+                }
+                let limit = scan.limit.unwrap_or(u64::MAX);
+                Self::Keys { range: scan.range(), limit, is_reverse: scan.reverse }
+            }
             LineCommand::Other(_) => {
                 return Err(
-                    "a transaction supports only get, get-for-update, scan, put, delete, cas and \
+                    "a transaction supports only get, get-for-update, scan, keys, put, delete, cas and \
                      data type commands"
                         .into(),
                 );
@@ -153,13 +171,15 @@ impl Step {
             Self::Cas(cas) => &cas.key,
             Self::Typed(_) => &[],
             Self::Guarded(_, step) | Self::Leased(_, step) => step.key(),
-            Self::Scan { range, .. } => &range.start.bytes,
+            Self::Scan { range, .. } | Self::Keys { range, .. } => &range.start.bytes,
         }
     }
 
     fn check_size(&self) -> Result<(), String> {
         let end_bytes = match self {
-            Self::Scan { range, .. } => range.end.as_ref().map_or(0, |end| end.bytes.len()),
+            Self::Scan { range, .. } | Self::Keys { range, .. } => {
+                range.end.as_ref().map_or(0, |end| end.bytes.len())
+            }
             Self::Get { .. }
             | Self::Put { .. }
             | Self::Delete { .. }
@@ -176,7 +196,7 @@ impl Step {
             Self::Cas(cas) => cas.value.len(),
             Self::Typed(job) => job.request.size(),
             Self::Guarded(_, step) | Self::Leased(_, step) => step.value_bytes(),
-            Self::Get { .. } | Self::Delete { .. } | Self::Scan { .. } => 0,
+            Self::Get { .. } | Self::Delete { .. } | Self::Scan { .. } | Self::Keys { .. } => 0,
         }
     }
 
@@ -199,8 +219,16 @@ impl Step {
                 txn.guard(name.clone(), *token)?;
                 step.run(txn)
             }
-            Self::Leased(lease, step) => {
-                txn.attach(*lease, step.key().to_vec())?;
+            Self::Keys { range, limit, is_reverse } => {
+                let mut keys = txn.keys(range.clone())?;
+                if *is_reverse {
+                    keys.reverse();
+                }
+                keys.truncate(usize::try_from(*limit).unwrap_or(usize::MAX));
+                Ok(Answer::Keys(keys))
+            }
+            Self::Leased((lease, is_sticky), step) => {
+                crate::keys::attach(txn, *lease, step.key().to_vec(), *is_sticky)?;
                 step.run(txn)
             }
         }
@@ -224,6 +252,19 @@ impl Step {
             Answer::Typed(shape, output) => shape.print(output, session.style, out),
             Answer::Rows(rows) => {
                 rows.iter().try_for_each(|row| session.style.print_row(row, out))?;
+                if let Self::Scan { range, limit } = self {
+                    let last = rows.last().filter(|_| rows.len() as u64 == *limit);
+                    // The scan has succeeded, and only the warning is lost if this fails.
+                    let count = count_other_types(session, range, last).unwrap_or(0);
+                    crate::scan::warn_of_omitted(session, count);
+                }
+                Ok(ExitCode::Done)
+            }
+            Answer::Keys(keys) => {
+                for key in keys {
+                    let answer = json!({ "key": output::bytes(key) });
+                    session.style.print(&crate::notation::shown(key), &answer, out)?;
+                }
                 Ok(ExitCode::Done)
             }
             Answer::Buffered => {
@@ -248,6 +289,24 @@ fn rows(txn: &mut Transaction, range: &KeyRange, limit: u64) -> Result<Vec<Row>,
         }
     }
     Ok(rows)
+}
+
+/// The number of stored keys in a range that are no strings, up to the `last` row of a scan that has reached its limit.
+fn count_other_types(
+    session: &Session,
+    range: &KeyRange,
+    last: Option<&Row>,
+) -> Result<u64, ClientError> {
+    let end =
+        last.map(|row| kv_client::Key::new(row.key.bytes.clone())).or_else(|| range.end.clone());
+    let mut keys =
+        session.client.begin_read_only()?.keys(KeyRange { start: range.start.clone(), end });
+    let mut count = 0;
+    while let Some(page) = keys.next_page()? {
+        count +=
+            page.iter().filter(|info| info.kind != kv_types::values::Kind::String).count() as u64;
+    }
+    Ok(count)
 }
 
 /// Runs one step at the prompt.

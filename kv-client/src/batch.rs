@@ -10,6 +10,7 @@ use kv_task::answer;
 use kv_types::id::Timestamp;
 use kv_types::op::{Expect, Found, Key, Value, WriteOp};
 use kv_types::txn::TxnWrite;
+use kv_types::values::{ErrorKind, Output};
 
 use crate::client::Client;
 use crate::driver;
@@ -105,6 +106,8 @@ enum Action {
     Step(TxnOp),
     /// A typed operation on several keys.
     Several(Request),
+    /// A typed operation whose result is wanted.
+    Separate(Request),
 }
 
 impl Action {
@@ -115,6 +118,12 @@ impl Action {
 }
 
 impl Op {
+    /// [`Op::update`] in a request of its own, so that [`Client::txn_with_outputs`] can return its result.
+    #[doc(hidden)]
+    pub fn separate(request: Request) -> Self {
+        Self(Action::Separate(request))
+    }
+
     /// Reads a key. The read sees what the branch wrote before it.
     pub fn get(key: impl Into<Bytes>) -> Self {
         Self(Action::Step(TxnOp::Get { key: Key::new(key) }))
@@ -165,6 +174,8 @@ pub struct TxnResult {
 /// Conditions, and the operations of both branches.
 #[derive(Debug)]
 struct Conditional {
+    /// True if a compared key may be no string.
+    has_other_types: bool,
     compares: Vec<Compare>,
     then: Vec<Action>,
     otherwise: Vec<Action>,
@@ -177,7 +188,12 @@ impl Conditional {
             let ops: Vec<_> = ops.into_iter().map(|op| op.0).collect();
             gathered(for_update(ops))
         };
-        let this = Self { compares, then: branch(then), otherwise: branch(otherwise) };
+        let this = Self {
+            compares,
+            then: branch(then),
+            otherwise: branch(otherwise),
+            has_other_types: false,
+        };
         let locks = this.locks();
         for branch in [&this.then, &this.otherwise] {
             check_operations(locks.iter().chain(branch).filter_map(Action::step))
@@ -215,26 +231,44 @@ impl Conditional {
         if is_met { &self.then } else { &self.otherwise }
     }
 
-    async fn run(&self, txn: &mut Transaction) -> Result<(bool, Vec<Option<Found>>), ClientError> {
+    async fn run(
+        &self,
+        txn: &mut Transaction,
+        outputs: &mut Vec<Output>,
+    ) -> Result<(bool, Vec<Option<Found>>), ClientError> {
         let locks = self.locks();
         // A prefetch locks exclusively, which would block other readers of a key that is only compared.
         let keys: Option<Vec<Key>> = locks.iter().map(exclusively_locked_key).collect();
         if let Some(keys) = keys.filter(|keys| keys.len() > 1) {
             txn.call(TxnOp::Prefetch { keys }).await?;
         }
-        let is_met = self.is_met(Self::run_all(txn, &locks).await?);
-        let found = Self::run_all(txn, self.branch(is_met)).await?;
+        let mut compared = Vec::new();
+        for lock in locks.iter().filter_map(Action::step) {
+            let (TxnOp::Get { key } | TxnOp::GetForUpdate { key }) = lock else { continue };
+            let needs_value = |compare: &Compare| {
+                compare.key == key.bytes && matches!(compare.expect, Expect::Value(_))
+            };
+            compared.push(if self.has_other_types && !self.compares.iter().any(needs_value) {
+                txn.describe(key.bytes.clone(), matches!(lock, TxnOp::GetForUpdate { .. })).await?
+            } else {
+                answer::found(txn.call(lock.clone()).await?)
+            });
+        }
+        let is_met = self.is_met(compared);
+        let found = Self::run_all(txn, self.branch(is_met), outputs).await?;
         Ok((is_met, found))
     }
 
     async fn run_all(
         txn: &mut Transaction,
         ops: &[Action],
+        outputs: &mut Vec<Output>,
     ) -> Result<Vec<Option<Found>>, ClientError> {
         let mut found = vec![];
         for op in ops {
             match op.clone() {
                 Action::Several(request) => drop(txn.run(request).await?),
+                Action::Separate(request) => outputs.push(txn.run(request).await?),
                 Action::Step(TxnOp::Run { key, ops }) => drop(txn.runner().step(key, ops).await?),
                 Action::Step(op) => found.extend(driver::found_if_any(txn.call(op).await?)),
             }
@@ -296,7 +330,7 @@ fn gathered(actions: Vec<Action>) -> Vec<Action> {
                 }
             }
             Action::Step(TxnOp::Put { key, .. } | TxnOp::Delete { key }) => drop(open.remove(key)),
-            Action::Step(_) | Action::Several(_) => open.clear(),
+            Action::Step(_) | Action::Several(_) | Action::Separate(_) => open.clear(),
         }
         steps.push(action);
     }
@@ -328,7 +362,7 @@ impl Client {
                 Action::Step(TxnOp::Run { key, mut ops }) => {
                     (key.clone(), Call::Run { key, op: ops.swap_remove(0).into(), at: None })
                 }
-                Action::Step(_) | Action::Several(_) => {
+                Action::Step(_) | Action::Several(_) | Action::Separate(_) => {
                     return Err(ClientError::of_value(kv_types::eventual::Action::cannot_merge()));
                 }
             };
@@ -402,16 +436,37 @@ impl Client {
         then: Vec<Op>,
         otherwise: Vec<Op>,
     ) -> Result<TxnResult, ClientError> {
-        let plan = Conditional::new(compares, then, otherwise)?;
+        self.txn_with_outputs(compares, then, otherwise).await.map(|(result, _)| result)
+    }
+
+    /// [`Client::txn`], and the results of the operations of its branch that are [separate](Op::separate).
+    #[doc(hidden)]
+    pub async fn txn_with_outputs(
+        &self,
+        compares: Vec<Compare>,
+        then: Vec<Op>,
+        otherwise: Vec<Op>,
+    ) -> Result<(TxnResult, Vec<Output>), ClientError> {
+        let mut plan = Conditional::new(compares, then, otherwise)?;
         let mut attempts = transaction::Attempts::new(self, u32::MAX);
         loop {
             let mut txn = self.attempt(&attempts).await?;
-            let result = match plan.run(&mut txn).await {
+            let mut outputs = Vec::new();
+            let result = match plan.run(&mut txn, &mut outputs).await {
                 Ok(answer) => txn.commit_once().await.map(|version| (answer, version)),
+                // Gets are faster, and all releases know them. So other types cost a second attempt.
+                Err(error)
+                    if error.kind() == Some(ErrorKind::WrongType)
+                        && !plan.has_other_types
+                        && !plan.compares.is_empty() =>
+                {
+                    plan.has_other_types = true;
+                    continue;
+                }
                 Err(error) => Err(error),
             };
             if let Some(((is_met, found), version)) = attempts.settle(txn, result).await? {
-                return Ok(TxnResult { is_met, found, version });
+                return Ok((TxnResult { is_met, found, version }, outputs));
             }
         }
     }

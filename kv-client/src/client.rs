@@ -412,6 +412,7 @@ fn confine(call: &mut Call, keyspace: KeyspaceId) {
         | Call::Meeting(_)
         | Call::Keyspaces
         | Call::Schema
+        | Call::Time
         | Call::Access
         | Call::Select(_)
         | Call::SelectOn(..)

@@ -155,6 +155,18 @@ impl Client {
         }
     }
 
+    /// Sets a string with a TTL in an eventual keyspace, and returns its version.
+    #[doc(hidden)]
+    pub async fn put_eventual_expiring(
+        &self,
+        key: Bytes,
+        value: Bytes,
+        expiry: kv_types::values::Expiry,
+    ) -> Result<Timestamp, ClientError> {
+        let put = Op::String(StringOp::Set(value, Only::Always, Lifetime::Until(expiry)));
+        Ok(self.act(Key::new(key), Action::Run(put)).await?.version)
+    }
+
     /// Carries out a call in an eventual keyspace, and answers as a strict one would.
     pub(crate) async fn call_eventual(&self, call: Call) -> driver::Reply {
         let run = |key: Key, op: Op| self.act(key, Action::Run(op));

@@ -4,6 +4,8 @@ use futures_util::{Stream, stream};
 use kv_task::StoreError as _;
 
 pub use kv_types::feed::{Change, Feed, Operation};
+#[doc(hidden)]
+pub use kv_watch::deferred_value;
 pub use kv_watch::{Commit, Cursor, Event, ScopedCursor, Start, Subject};
 
 use crate::{Client, ClientError};
@@ -43,6 +45,22 @@ impl Client {
 }
 
 impl Watch {
+    /// See [`kv_watch::Watch::with_value_budget`].
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_value_budget(self, bytes_max: usize) -> Self {
+        Self(self.0.with_value_budget(bytes_max))
+    }
+
+    /// See [`kv_watch::Watch::take_deferred`].
+    #[doc(hidden)]
+    pub fn take_deferred(
+        &mut self,
+        version: crate::Timestamp,
+    ) -> std::collections::BTreeSet<crate::Bytes> {
+        self.0.take_deferred(version)
+    }
+
     /// The next event. The future may be dropped, which loses nothing.
     ///
     /// # Errors

@@ -101,6 +101,11 @@ impl State {
 }
 
 impl Index {
+    #[doc(hidden)]
+    pub fn shape(&self) -> &Shape {
+        &self.shape
+    }
+
     fn of(view: &SchemaView, stored: &Stored) -> Self {
         let Shape { prefix, source, columns } = Shape::clone(&stored.shape);
         let (name, is_unique) = (stored.name.clone(), stored.is_unique);

@@ -31,6 +31,11 @@ impl Client {
         self.call(Call::Keyspaces).await.map(answer::keyspaces)
     }
 
+    /// The id of the keyspace that this client works in.
+    pub fn keyspace_id(&self) -> KeyspaceId {
+        self.keyspace
+    }
+
     /// Makes a keyspace. Returns true when all shards follow the change, and false if the deadline
     /// passes before: the others then follow as soon as they can.
     ///

@@ -23,6 +23,8 @@ use crate::{Client, ClientError, Transaction};
 
 /// The pause after an error that may pass.
 const PAUSE: Duration = Duration::from_millis(100);
+/// The interval at which the holder of a lock checks that the lock's keyspace still exists.
+const DROP_CHECK_PAUSE: Duration = Duration::from_millis(500);
 
 /// The single steps of leases and locks, for a program that renews by itself.
 pub type Leases = kv_watch::Leases<Client>;
@@ -164,6 +166,19 @@ impl Lease {
         self.leases.put(self.id, self.leases.store.qualified(key), value.into()).await
     }
 
+    /// Sets a key that ends with the lease and stays attached to it through updates, such as an increment or a new TTL.
+    /// Only replacing or deleting the key detaches it. Returns its version.
+    ///
+    /// # Errors
+    /// As [`Lease::put`], and if the cluster is below format version 4.
+    pub async fn put_sticky(
+        &self,
+        key: impl Into<Bytes>,
+        value: impl Into<Bytes>,
+    ) -> Result<Timestamp, ClientError> {
+        self.leases.put_sticky(self.id, self.leases.store.qualified(key), value.into()).await
+    }
+
     /// Waits for a lock, however long that takes. Those who came first get it first. A lease has one place at each
     /// lock, so tasks that are to exclude each other need a lease each.
     ///
@@ -267,7 +282,7 @@ impl Lock {
         self.place.token
     }
 
-    /// Returns when the lock is no longer held, or its lease [is lost](Lease::lost).
+    /// Returns when the lock is no longer held, its keyspace is dropped, or its lease [is lost](Lease::lost).
     pub async fn lost(&self) {
         let Self { lease, place, .. } = self;
         let taken = async {
@@ -277,7 +292,21 @@ impl Lock {
                 Err(_) => pending().await,
             }
         };
-        race(lease.lost(), taken).await;
+        // A new keyspace of the same name has locks of its own, which others could take at once.
+        let dropped = async {
+            let keyspace = place.name.keyspace;
+            if keyspace == kv_types::id::KeyspaceId::DEFAULT {
+                return pending().await;
+            }
+            loop {
+                runtime::sleep(DROP_CHECK_PAUSE).await;
+                let view = lease.leases.store.keyspaces().await;
+                if view.is_ok_and(|view| view.catalog.get(keyspace).is_none()) {
+                    return;
+                }
+            }
+        };
+        race(lease.lost(), race(taken, dropped)).await;
     }
 
     /// Hands the lock to the next one.
@@ -299,6 +328,15 @@ impl Drop for Lock {
     }
 }
 
+/// How a transaction attaches a key to a lease.
+#[derive(Debug)]
+pub(crate) struct Attached {
+    lease: LeaseId,
+    is_sticky: bool,
+    /// True after a plain put, which gives the key a new version and removes any older mark.
+    pub(crate) is_replaced: bool,
+}
+
 impl Transaction {
     /// Lets the transaction commit only while `token` holds the lock `name`.
     ///
@@ -315,7 +353,8 @@ impl Transaction {
         self.end_unless_ok(result).await
     }
 
-    /// Gives a key of any type to a lease. The transaction must also write the key.
+    /// Attaches a key of any type to a lease until the key is next written. The transaction must also write the key.
+    /// See [`Transaction::attach_sticky`] for a key that you update.
     ///
     /// # Errors
     /// [`ClientError`], with [`ErrorKind::NoLease`] if the lease has ended. The transaction has ended.
@@ -324,9 +363,44 @@ impl Transaction {
         lease: LeaseId,
         key: impl Into<Bytes>,
     ) -> Result<(), ClientError> {
+        self.attach_as(key.into(), Attached { lease, is_sticky: false, is_replaced: false }).await
+    }
+
+    /// Attaches a key of any type to a lease, as the transaction leaves it. The key stays attached through updates and
+    /// changes of its TTL, until it is replaced or deleted. A new value gets no default TTL.
+    ///
+    /// # Errors
+    /// As [`Transaction::attach`]. The commit fails unless the cluster has format version 4.
+    pub async fn attach_sticky(
+        &mut self,
+        lease: LeaseId,
+        key: impl Into<Bytes>,
+    ) -> Result<(), ClientError> {
+        self.attach_as(key.into(), Attached { lease, is_sticky: true, is_replaced: false }).await
+    }
+
+    async fn attach_as(&mut self, key: Bytes, attached: Attached) -> Result<(), ClientError> {
         let key: Key = self.client.qualified(key);
         let result =
-            async { self.client.leases().await?.attach(self.handle, lease, &key).await }.await;
+            async { self.client.leases().await?.attach(self.handle, attached.lease, &key).await }
+                .await;
+        self.attached.insert(key, attached);
+        self.end_unless_ok(result).await
+    }
+
+    /// Marks the attached keys. This comes last, because a later put would remove the mark.
+    pub(crate) async fn mark_attached(&mut self) -> Result<(), ClientError> {
+        let attached = std::mem::take(&mut self.attached);
+        let marking = async {
+            let leases = self.client.leases().await?;
+            for (key, Attached { lease, is_sticky, is_replaced }) in &attached {
+                if *is_sticky || !is_replaced {
+                    leases.mark(self.handle, *lease, key, *is_sticky).await?;
+                }
+            }
+            Ok(())
+        };
+        let result = marking.await;
         self.end_unless_ok(result).await
     }
 

@@ -11,6 +11,8 @@
 
 use std::sync::atomic::Ordering;
 
+#[doc(hidden)]
+pub use kv_sql::keyspaces;
 pub use kv_sql::{
     Engine, Mistake, RowValue, STATEMENT_BYTES_MAX, Statement, Table, TableColumn, is_complete,
     statements,

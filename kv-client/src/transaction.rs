@@ -1,9 +1,9 @@
 //! Transactions of the async handle.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::mem;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
 use kv_router::{Call, CallError, TxnHandle, TxnOp, TxnOptions};
@@ -11,10 +11,12 @@ use kv_task::{Handle as _, Store as _, StoreError as _, answer};
 use kv_types::id::Timestamp;
 use kv_types::op::{Expect, Found, Key, Value};
 use kv_types::txn::VERSION_BUFFERED;
+use kv_types::values::KeyOp;
 
 use crate::client::Client;
 use crate::driver::{CasResult, Reply};
 use crate::error::ClientError;
+use crate::leases::Attached;
 
 /// A transaction: reads and writes of any keys that take effect together, or not at all.
 ///
@@ -52,7 +54,11 @@ pub struct Transaction {
     pub(crate) is_aborted: Arc<AtomicBool>,
     /// The keys that this attempt or an earlier one has written. A retry reads them for update, because all
     /// transactions that share a key and then write it deadlock, and would do so again in every attempt.
-    written: BTreeSet<Bytes>,
+    pub(crate) written: BTreeSet<Bytes>,
+    /// The keys that typed operations have updated.
+    pub(crate) updated: Arc<Mutex<BTreeSet<Bytes>>>,
+    /// The keys that it attaches to leases.
+    pub(crate) attached: BTreeMap<Key, Attached>,
 }
 
 impl Transaction {
@@ -64,6 +70,8 @@ impl Transaction {
             is_over: false,
             is_aborted: Arc::default(),
             written: BTreeSet::new(),
+            updated: Arc::default(),
+            attached: BTreeMap::new(),
         }
     }
 
@@ -199,6 +207,9 @@ impl Transaction {
 
     /// Commits; further steps fail.
     pub(crate) async fn commit_once(&mut self) -> Result<Option<Timestamp>, ClientError> {
+        if !self.attached.is_empty() {
+            Box::pin(self.mark_attached()).await?;
+        }
         self.is_over = true;
         self.call(TxnOp::Commit).await.map(answer::committed)
     }
@@ -216,10 +227,29 @@ impl Transaction {
         failure.unwrap_or(error)
     }
 
+    /// Reads a key of any type for a condition on its existence or version. The value is empty.
+    #[doc(hidden)]
+    pub async fn describe(
+        &mut self,
+        key: Bytes,
+        is_for_update: bool,
+    ) -> Result<Option<Found>, ClientError> {
+        let claim = is_for_update.then_some(KeyOp::Claim);
+        let ops = claim.into_iter().chain([KeyOp::Describe]).map(kv_types::values::Op::Key);
+        let done =
+            answer::done(self.call(TxnOp::Run { key: Key::new(key), ops: ops.collect() }).await?);
+        let description = answer::description(&done.result?);
+        Ok(description.map(|key| Found { version: key.version, value: Value::string("") }))
+    }
+
     /// Carries out a step.
     pub(crate) async fn call(&mut self, op: TxnOp) -> Reply {
         if let TxnOp::Put { key, .. } | TxnOp::Delete { key } = &op {
             self.written.insert(key.bytes.clone());
+            if let Some(attached) = self.attached.get_mut(&self.client.qualified(key.bytes.clone()))
+            {
+                attached.is_replaced |= matches!(op, TxnOp::Put { .. });
+            }
         }
         let reply = self.client.call(Call::Txn { txn: self.handle, op }).await;
         self.is_aborted

@@ -1,7 +1,12 @@
 //! Scans of read-write transactions.
 
+use std::collections::BTreeSet;
+use std::sync::PoisonError;
+
+use bytes::Bytes;
 use kv_router::TxnOp;
 use kv_task::answer;
+use kv_types::op::Key;
 use kv_types::op::{KeyRange, Page, PageLimit, Row};
 
 use crate::error::ClientError;
@@ -28,6 +33,38 @@ impl Transaction {
         limit: PageLimit,
     ) -> Result<Page, ClientError> {
         self.call(TxnOp::Scan { range: range.into(), limit }).await.map(answer::page)
+    }
+
+    /// The keys of all types in a range, with the transaction's own writes. The whole range is locked as by
+    /// [`Transaction::page`]. Each key with a TTL counts as an operation of the transaction.
+    ///
+    /// # Errors
+    /// [`ClientError`]. *Nothing was changed.*
+    pub async fn keys(&mut self, range: impl Into<KeyRange>) -> Result<Vec<Bytes>, ClientError> {
+        let range: KeyRange = range.into();
+        let mut pages = self.scan(range.clone());
+        while pages.next_page().await?.is_some() {}
+        // Under the lock, a snapshot differs from what this transaction sees only by its own writes and by expiry.
+        let mut listing = self.client.begin_read_only().await?.keys(range.clone());
+        let mut keys: BTreeSet<Bytes> = BTreeSet::new();
+        let mut unsure = self.updated.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        unsure.extend(self.written.iter().cloned());
+        unsure.retain(|bytes| range.contains(&Key { bytes: bytes.clone(), ..range.start }));
+        while let Some(page) = listing.next_page().await? {
+            for info in page {
+                if info.expires_at.is_some() || info.has_expiring_fields {
+                    unsure.insert(info.key.clone());
+                }
+                keys.insert(info.key);
+            }
+        }
+        for key in unsure {
+            match self.describe(key.clone(), false).await? {
+                Some(_) => keys.insert(key),
+                None => keys.remove(&key),
+            };
+        }
+        Ok(keys.into_iter().collect())
     }
 
     /// All keys of a range, page by page, each locked as by [`Transaction::page`]. The ranges are

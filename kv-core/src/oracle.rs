@@ -14,7 +14,8 @@
 //! ones issued or could still issue.
 //!
 //! A raise takes the bound ahead of the clock part by up to [`AHEAD`]. So there is one raise every
-//! few seconds while timestamps are needed, and none otherwise.
+//! few seconds while timestamps are needed. An idle leader raises it once a minute, or its idle time would look like
+//! an outage after a restart.
 //!
 //! # The clock part
 //!
@@ -38,6 +39,13 @@
 //!
 //! The first raise of a cluster takes the wall clock as it is, because there is no earlier bound. If that clock
 //! was wrong, the clock part returns to the right time in the same way.
+//!
+//! # Outages
+//!
+//! Catching up takes twice as long as the outage, and meanwhile users see the wrong time. So from level 4 on, a raise
+//! also carries the time on which a majority of the voters' clocks agree, and may *step* over the outage.
+//! [`cluster_time`](crate::cluster_time) has the rules. The interval of such a raise starts after the step, so order
+//! still rests on the bound alone.
 //!
 //! # When a timestamp may be issued
 //!
@@ -187,6 +195,26 @@ impl Issuer {
     pub(crate) fn on_raised(&mut self, bound: Timestamp) {
         assert!(bound > self.bound, "the bound grows with every raise, for millennia");
         self.bound = bound;
+    }
+
+    /// The highest timestamp that this leader may issue.
+    pub(crate) fn bound(&self) -> Timestamp {
+        self.bound
+    }
+
+    /// Continues after a timestamp below the bound, unless it is past already.
+    pub(crate) fn skip_to(&mut self, start: Timestamp, clocks: Clocks) {
+        assert!(start < self.bound, "a step stays within the bound");
+        self.has_issued &= self.last >= start;
+        self.last = self.last.max(start);
+        let shown = self.pace.follow(clocks);
+        self.pace.shown = shown.max(Duration::from_millis(start.millis()));
+    }
+
+    /// The clock part, without issuing anything.
+    pub(crate) fn shown(&self, clocks: Clocks) -> Duration {
+        let mut pace = self.pace;
+        pace.follow(clocks)
     }
 
     /// The last timestamp that was issued.

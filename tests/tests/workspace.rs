@@ -12,7 +12,7 @@ use kv_tests::{build, workspace_root};
 use serde_json::Value;
 
 /// Who depends on whom, of any kind.
-const EDGES: [(&str, &str); 80] = [
+const EDGES: [(&str, &str); 82] = [
     ("kv-router", "kv-types"),
     ("kv-core", "kv-types"),
     ("kv-core", "kv-router"),
@@ -57,6 +57,7 @@ const EDGES: [(&str, &str); 80] = [
     ("kv-cli", "kv-transfer"),
     // `DUMP` and `RESTORE` have the format of Redis' files, and a file has functions, which only Lua can read.
     ("kv-gate", "kv-transfer"),
+    ("kv-gate", "kv-sql"),
     ("kv-cli", "kv-gate"),
     ("kv-sim", "kv-transfer"),
     ("kv-bucket", "kv-transfer"),
@@ -74,6 +75,7 @@ const EDGES: [(&str, &str); 80] = [
     ("kv-node", "kv-core"),
     ("kv-node", "kv-client"),
     ("kv-node", "kv-gate"),
+    ("kv-node", "kv-task"),
     ("kv-node", "kv-text"),
     ("kv-sim", "kv-gate"),
     ("kv-tests", "kv-gate"),

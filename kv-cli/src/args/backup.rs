@@ -74,6 +74,14 @@ pub(crate) struct RestoreArgs {
     /// Restore even if this cluster gives somebody permissions that they did not have when the backup was taken.
     #[arg(long)]
     pub(crate) allow_wider_access: bool,
+    /// How far the source's cluster time was behind the clocks, for a backup that 0.4.0 or earlier took after an outage.
+    /// Without it, keys that had a TTL then may count as expired.
+    #[arg(long, value_name = "TIME", value_parser = crate::values::duration_ms)]
+    pub(crate) source_lag: Option<u64>,
+    /// Restore even if the backup is dated more than 30 seconds in the future. Cluster time then jumps there, and runs at
+    /// half speed until the clocks have caught up.
+    #[arg(long, conflicts_with_all = ["only", "into"])]
+    pub(crate) force: bool,
 }
 
 /// The keys to bring back.

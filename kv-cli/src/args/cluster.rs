@@ -79,6 +79,20 @@ pub(crate) enum ClusterCommand {
         #[arg(long)]
         check: bool,
     },
+    /// Show cluster time and the nodes' clocks. Exits with 1 if they differ so much that you have to act.
+    ///
+    /// TTLs expire by cluster time. It skips an outage by itself if a majority of the clocks agree, and the outage is no
+    /// longer than --time-step-max of kv-node.
+    #[command(after_help = "Example: kv cluster time")]
+    Time {
+        /// Step cluster time forward to the time on which the clocks agree. Keys that were given a TTL while it was
+        /// behind expire early.
+        #[arg(long)]
+        step: bool,
+        /// Do not ask for confirmation.
+        #[arg(long, requires = "step")]
+        yes: bool,
+    },
     /// Change the replication factor without downtime.
     ///
     /// If the cluster has too few nodes, each shard gets as many replicas as possible.

@@ -124,6 +124,10 @@ pub(crate) struct LockArgs {
     /// without waiting.
     #[arg(long, value_name = "TIME", value_parser = wait_ms)]
     pub(crate) wait: Option<u64>,
+    /// Also stop the command's processes that have left its process group or session, such as daemons, before the lock
+    /// is released. Linux only.
+    #[arg(long, requires = "command")]
+    pub(crate) kill_descendants: bool,
     /// Command to run while holding the lock, with KV_GUARD and KV_LOCK_TOKEN in its environment.
     /// kv exits with the command's exit code, or with 4 if the lock is lost. Without a command, kv
     /// prints the fencing token and holds the lock until it receives a signal.

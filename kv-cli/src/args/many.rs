@@ -193,6 +193,13 @@ pub(crate) struct ImportArgs {
     /// Read CSV that has no header row and two columns: key and value.
     #[arg(long, conflicts_with_all = ["key", "format"])]
     pub(crate) no_header: bool,
+    /// How to read double quotes in CSV. Default: as in RFC 4180, but a tab- or pipe-separated file that can be read
+    /// either way is rejected.
+    #[arg(long, value_name = "MODE")]
+    pub(crate) quotes: Option<Quotes>,
+    /// Give keys without an expiry no TTL, even if the keyspace has a default TTL.
+    #[arg(long)]
+    pub(crate) no_default_ttl: bool,
     /// Resume an interrupted import of this file.
     #[arg(long)]
     pub(crate) resume: bool,
@@ -202,6 +209,15 @@ pub(crate) struct ImportArgs {
     /// Skip RDB keys that exceed this store's limits or have a module type.
     #[arg(long)]
     pub(crate) skip_unfit: bool,
+}
+
+/// The meaning of a double quote at the start of a cell.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+pub(crate) enum Quotes {
+    /// It starts a quoted cell, which can contain delimiters and line breaks.
+    Csv,
+    /// It is text like any other.
+    Literal,
 }
 
 /// The server to copy, and the step of the move.

@@ -37,6 +37,7 @@ pub(crate) use cluster::{ClusterCommand, How};
 pub(crate) use feeds::{ElectArgs, FeedCommand, Fencing, Guard, LeaseCommand, LockArgs, WatchArgs};
 pub(crate) use indexes::{CreateArgs, FindArgs, IndexCommand};
 pub(crate) use keyspaces::{KeyspaceArgs, KeyspaceCommand};
+pub(crate) use many::Quotes;
 pub(crate) use many::{
     DeleteArgs, ExportArgs, FileFormat, ImportArgs, KeysArgs, MigrateArgs, RdbVersion, ScanArgs,
     Selection, SourceTls, SpaceArgs,
@@ -503,9 +504,13 @@ pub(crate) struct PutArgs {
     pub(crate) file: Option<PathBuf>,
     #[command(flatten)]
     pub(crate) options: PutOptions,
-    /// Attach the key to a lease, so that it is deleted when the lease ends.
+    /// Attach the key to a lease, so that it is deleted when the lease ends. Without --sticky, any later write of the key
+    /// detaches it.
     #[arg(long, value_name = "ID", conflicts_with_all = ["ttl", "keep_ttl", "nx", "xx"])]
     pub(crate) lease: Option<kv_client::leases::LeaseId>,
+    /// Keep the key attached through updates and TTL changes, until it is replaced or deleted. It gets no default TTL.
+    #[arg(long, requires = "lease")]
+    pub(crate) sticky: bool,
 }
 
 /// A key, and how to read and print it.

@@ -2,9 +2,10 @@
 //!
 //! Programs such as `timeout` move to a process group of their own. On Linux, `/proc` reveals those groups as long as
 //! the parent process lives. A process that starts a new session is a daemon, and is left alone, unless it is
-//! the command itself.
+//! the command itself. With [`track_descendants`], a variable in their environment identifies all processes of the job.
 
 use std::collections::BTreeSet;
+use std::sync::OnceLock;
 use std::time::Instant;
 use std::{fs, thread};
 
@@ -13,6 +14,15 @@ use nix::sys::signal::{Signal, kill, killpg};
 use nix::unistd::{Pid, getpgrp, getsid};
 
 use super::{GRACE, POLL_INTERVAL};
+
+/// The name of the variable that the job's processes inherit, if all of them are to be stopped. A process runs only one
+/// such job.
+pub(super) static MARKER: OnceLock<String> = OnceLock::new();
+
+/// Makes every process that inherits this environment variable part of the job, whatever its parent and session.
+pub(crate) fn track_descendants(marker: String) {
+    _ = MARKER.set(marker);
+}
 
 /// A job's process group, and the groups that its processes have created.
 #[derive(Default)]
@@ -40,10 +50,12 @@ impl ProcessGroups {
     /// Adds newly created groups, and returns whether any process is still running.
     pub(super) fn refresh(&mut self) -> bool {
         self.forget_empty();
-        if self.ids.is_empty() {
+        if self.ids.is_empty() && MARKER.get().is_none() {
             return false;
         }
-        let Some(processes) = session_processes(self.command) else { return true };
+        let Some(processes) = session_processes(self.command) else { return !self.ids.is_empty() };
+        let marked = processes.iter().filter(|process| has_marker(process.id));
+        self.ids.extend(marked.map(|process| process.group).filter(|group| *group != getpgrp()));
         loop {
             let members = processes.iter().filter(|process| self.ids.contains(&process.group));
             let members: BTreeSet<Pid> = members.map(|process| process.id).collect();
@@ -91,7 +103,15 @@ struct Process {
     group: Pid,
 }
 
-/// The processes of this session and one other; none without `/proc`.
+fn has_marker(id: Pid) -> bool {
+    let Some(marker) = MARKER.get() else { return false };
+    let environment: Vec<u8> = fs::read(format!("/proc/{id}/environ")).unwrap_or_default();
+    environment
+        .split(|byte| *byte == 0)
+        .any(|entry| entry.strip_suffix(b"=1") == Some(marker.as_bytes()))
+}
+
+/// The processes of this session and one other, or all if descendants are tracked; none without `/proc`.
 /// Zombies do not count, since many containers never reap them.
 fn session_processes(other: Option<Pid>) -> Option<Vec<Process>> {
     fs::metadata("/proc/self/stat").ok()?;
@@ -99,7 +119,9 @@ fn session_processes(other: Option<Pid>) -> Option<Vec<Process>> {
     let pid = |text: &str| text.parse().ok().map(Pid::from_raw);
     let read = |entry: fs::DirEntry| {
         let id: Pid = pid(entry.file_name().to_str()?).filter(|id| {
-            getsid(Some(*id)).is_ok_and(|session| session == own_session || Some(session) == other)
+            MARKER.get().is_some()
+                || getsid(Some(*id))
+                    .is_ok_and(|session| session == own_session || Some(session) == other)
         })?;
         let stat: Vec<u8> = fs::read(entry.path().join("stat")).ok()?;
         // The name comes first, in parentheses, and can contain any byte.

@@ -26,7 +26,8 @@ use crate::exit::ExitCode;
 use crate::failure::Failure;
 use crate::format::Format;
 use crate::session::Session;
-use group::ProcessGroups;
+pub(crate) use group::track_descendants;
+use group::{MARKER, ProcessGroups};
 pub(crate) use signals::Signals;
 use terminal::Terminal;
 pub(crate) use watchdog::Watchdog;
@@ -42,7 +43,8 @@ const WATCHDOG: &str = "--job-watchdog";
 /// Runs the launcher or the watchdog, if this process was started as one.
 pub(crate) fn run_subprocess() -> Option<ExitCode> {
     match &Vec::from_iter(std::env::args_os().skip(1))[..] {
-        [role] if role == WATCHDOG => {
+        [role, marker @ ..] if role == WATCHDOG => {
+            marker.iter().for_each(|name| track_descendants(name.to_string_lossy().into_owned()));
             watchdog::run();
             Some(ExitCode::Done)
         }
@@ -80,6 +82,7 @@ pub(crate) fn launcher(session: &Session, command: &[OsString]) -> io::Result<Co
     let mut launcher: Command = subprocess(LAUNCHER)?;
     launcher.arg(if session.style.format == Format::Json { "json" } else { "text" });
     launcher.args(command);
+    launcher.envs(MARKER.get().map(|name| (name, "1")));
     Ok(launcher)
 }
 

@@ -13,7 +13,7 @@ use nix::sys::signal::SigSet;
 use nix::unistd::Pid;
 use rustix::time::{ClockId, clock_gettime};
 
-use super::group::ProcessGroups;
+use super::group::{MARKER, ProcessGroups};
 use super::{Job, WATCHDOG, subprocess};
 
 /// The handle of a watchdog, which supervises one job at a time. Dropping it ends that job.
@@ -22,6 +22,7 @@ pub(crate) struct Watchdog(Child);
 impl Watchdog {
     pub(crate) fn start() -> io::Result<Self> {
         subprocess(WATCHDOG)?
+            .args(MARKER.get())
             .stdin(Stdio::piped())
             .stdout(Stdio::null())
             .stderr(Stdio::null())

@@ -112,7 +112,7 @@ pub(crate) fn confirm(keys: &str) -> Result<(), Failure> {
 }
 
 /// Asks at the terminal before an action, which is named by a capitalized verb and a noun.
-pub(super) fn confirm_to(action: &str, noun: &str, keys: &str) -> Result<(), Failure> {
+pub(crate) fn confirm_to(action: &str, noun: &str, keys: &str) -> Result<(), Failure> {
     let verb: String = action.to_lowercase();
     let refusal = |what: String| Failure::Mistyped {
         what,

@@ -5,6 +5,7 @@ mod list;
 mod space;
 mod undelete;
 
+pub(crate) use delete::confirm_to;
 pub(crate) use delete::{confirm, delete};
 pub(crate) use list::{count, keys, walk};
 pub(crate) use space::space;

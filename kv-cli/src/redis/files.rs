@@ -130,6 +130,7 @@ pub(crate) fn import(
         return Ok(out.flush().map(|()| ExitCode::Done)?);
     }
     let mut target: Target<'_> = Target::open(session)?;
+    target.applies_default_ttl = !args.no_default_ttl;
     let bar = progress::bar(session.style.format, "keys read", Some(keys));
     let stored = pass(file, &name, |event| {
         if status_of(&event) != Status::Live {
@@ -199,6 +200,7 @@ pub(crate) fn export(
         ));
     }
     let mut leased = LeasedKeys::fetch(session, at)?;
+    let time = crate::transfer::source_time(session, at)?;
     let (mut writer, mut count) = (Writer::begin(out, version, &libraries)?, 0_u64);
     for (number, keyspace) in databases {
         writer.select(number as u8)?;
@@ -206,9 +208,11 @@ pub(crate) fn export(
         while let Some((_, mut rows)) = target::list(session, &mut rest, Some(at))? {
             rows.retain(|row| !leased.skip(&row.key, row.found.version));
             target::read_all(session, (at, rows), Vec::<Item>::push, |reads| {
-                for Read { key, expires, value } in
+                for Read { key, expires, mut value } in
                     reads.into_iter().filter(|read| !read.value.is_empty())
                 {
+                    let expires = expires.map(|end| time.wall_ms(end));
+                    value.iter_mut().for_each(|item| time.convert_item(item));
                     let what = || {
                         format!(
                             "{} has fields with a TTL, which the target server version does not \

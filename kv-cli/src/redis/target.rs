@@ -12,7 +12,7 @@ use kv_transfer::rdb::Event;
 use kv_transfer::record::{Item, check_sizes, quoted};
 use kv_transfer::{Fence, Load, Value, moment, patiently};
 use kv_types::id::{KeyspaceId, Timestamp};
-use kv_types::keyspace::{Catalog, KeyspaceChange};
+use kv_types::keyspace::{Catalog, KeyspaceChange, Setting};
 use kv_types::op::{KeyRange, Row};
 use kv_types::values::{EXPIRY_MAX, ErrorKind, HashOp, Head, KeyOp, Op, Output};
 
@@ -58,6 +58,8 @@ pub(super) struct Target<'a> {
     pub(super) only_database: Option<u64>,
     /// True while the items of a key are left out.
     skips: bool,
+    /// True if a key without a TTL gets the default of its keyspace. A migration must leave it as it is on the source.
+    pub(super) applies_default_ttl: bool,
     /// The database and key whose items are arriving. Only a migration's hash fields are digested.
     current: (u64, Read<Digest>),
     /// The fingerprints that the journal does not have yet.
@@ -85,6 +87,7 @@ impl<'a> Target<'a> {
             journal: None,
             only_database: None,
             skips: false,
+            applies_default_ttl: false,
             current: (0, Read::default()),
             fingerprints: Vec::new(),
             has_warned_of_expiry: false,
@@ -95,8 +98,12 @@ impl<'a> Target<'a> {
     fn made(&mut self, name: &str) -> Result<KeyspaceId, Failure> {
         let client = &self.session.client;
         if self.catalog.named(name).is_err() {
-            let create =
-                || catalog::change(client.store(), KeyspaceChange::Create(name.into(), Vec::new()));
+            let create = || {
+                kv_client::sql::keyspaces::change(
+                    client.store(),
+                    KeyspaceChange::Create(name.into(), Vec::new()),
+                )
+            };
             match client.wait(patiently(client.store(), create)) {
                 Err(error) if error.kind() != Some(ErrorKind::KeyspaceExists) => {
                     return Err(error.into());
@@ -195,7 +202,13 @@ impl<'a> Target<'a> {
                 }
                 if !self.skips {
                     let key: Key = self.key((database, name))?;
+                    let keyspace = self.catalog.get(key.keyspace);
+                    let has_default =
+                        keyspace.is_some_and(|it| it.setting(Setting::DefaultTtlMs).is_some());
                     self.load.begin(key, expires);
+                    if has_default && !self.applies_default_ttl {
+                        self.load.skip_default_ttl();
+                    }
                 }
             }
             Event::Item(item) if !self.skips => {

@@ -3,6 +3,7 @@
 mod prompt;
 mod rows;
 
+use std::collections::BTreeSet;
 use std::io::{self, IsTerminal as _, Write};
 use std::os::unix::ffi::OsStringExt as _;
 use std::path::Path;
@@ -15,7 +16,7 @@ use crate::exit::ExitCode;
 use crate::failure::Failure;
 use crate::format::Format;
 use crate::input;
-use crate::output::counted;
+use crate::output::{counted, warn};
 use crate::session::Session;
 
 pub(crate) fn run(
@@ -71,6 +72,31 @@ struct Runner<'a> {
 }
 
 impl Runner<'_> {
+    /// Warns if the export of a table has printed NULL for values that its columns cannot read. Importing it again
+    /// would erase them. The rows are out, so a failure to check is ignored.
+    fn warn_of_lost_values(&mut self, statement: &Statement, columns: &BTreeSet<String>) {
+        let is_export: bool = self.format != RowFormat::Table && !self.sql.is_in_transaction();
+        let Some(table) = statement.exported_table().filter(|_| is_export && !columns.is_empty())
+        else {
+            return;
+        };
+        let name = |name: &str| format!("\"{}\"", name.replace('"', "\"\""));
+        let counts: Vec<String> =
+            columns.iter().map(|it| format!("count(unreadable({}))", name(it))).collect();
+        let query: String = format!("SELECT {} FROM {}", counts.join(", "), name(table));
+        let rows = self.sql.query(&query, &[]).and_then(blocking::Rows::all).unwrap_or_default();
+        for (column, count) in columns.iter().zip(rows.concat()) {
+            if let Scalar::Integer(count @ 1..) = count {
+                let values: String = counted(count.unsigned_abs(), "value");
+                let advice = "use 'kv export' for a complete copy";
+                warn(
+                    self.session,
+                    &format!("column '{column}' cannot read {values}, exported as NULL; {advice}"),
+                );
+            }
+        }
+    }
+
     /// Runs the statements of a text up to the first error, which it reports. With `is_last` no transaction may stay
     /// open.
     fn script(&mut self, text: &str, is_last: bool, out: &mut dyn Write) -> ExitCode {
@@ -90,7 +116,9 @@ impl Runner<'_> {
                 };
                 committed_count +=
                     u64::from(statement.is_change() && !self.sql.is_in_transaction());
-                rows::print(self, answer, out)
+                let with_nulls: BTreeSet<String> = rows::print(self, answer, out)?;
+                self.warn_of_lost_values(statement, &with_nulls);
+                Ok(())
             })
         });
         let failure: Failure = match result {

@@ -20,11 +20,13 @@ use crate::transfer::write_cell;
 /// The most characters to which a column is padded. A longer cell moves only the rest of its own row.
 const WIDTH_MAX: usize = 120;
 
+/// Prints an answer, and returns the names of the columns in which it has a NULL.
 pub(super) fn print(
     runner: &Runner<'_>,
     mut rows: Rows,
     out: &mut dyn Write,
-) -> Result<(), Failure> {
+) -> Result<BTreeSet<String>, Failure> {
+    let mut with_nulls: BTreeSet<String> = BTreeSet::new();
     let (style, names): (output::Style, Vec<String>) =
         (runner.session.style, rows.columns().to_vec());
     rows.warnings().iter().for_each(|warning| output::warn(runner.session, warning));
@@ -35,11 +37,11 @@ pub(super) fn print(
         // It must not stand among the rows that a program reads.
         if runner.format != RowFormat::Table && style.format == Format::Text {
             runner.session.remark(&text);
-            return Ok(());
+            return Ok(with_nulls);
         }
         let json: Json =
             json!({ "changed": rows.changed_count(), "version": rows.timestamp().map(text_of) });
-        return style.print(&text, &json, out).map(drop);
+        return style.print(&text, &json, out).map(|_| with_nulls);
     }
     let header: Vec<Scalar> = names.iter().map(|name| name.as_str().into()).collect();
     let (mut out, mut columns) = (BufWriter::new(out), vec![(0, Alignment::Left); names.len()]);
@@ -50,6 +52,8 @@ pub(super) fn print(
     let members: Vec<String> = member_names(&names);
     while let Some(body) = page {
         count += body.len() as u64;
+        let has_null = |(place, _): &(usize, &String)| body.iter().any(|row| row[*place].is_null());
+        with_nulls.extend(names.iter().enumerate().filter(has_null).map(|(_, name)| name.clone()));
         let lines: Vec<Vec<Scalar>> = header.take().into_iter().chain(body).collect();
         match runner.format {
             RowFormat::Table => table(&lines, &mut columns, &mut out)?,
@@ -67,7 +71,8 @@ pub(super) fn print(
     if runner.format == RowFormat::Table {
         writeln!(out, "({})", counted(count, "row"))?;
     }
-    Ok(out.flush()?)
+    out.flush()?;
+    Ok(with_nulls)
 }
 
 fn json_of(value: &Scalar) -> Json {

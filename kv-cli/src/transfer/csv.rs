@@ -12,6 +12,7 @@ use kv_transfer::record::{COLUMNS, Cells, quoted};
 
 use super::columns::Columns;
 use super::lines::{Lines, RECORD_BYTES_MAX};
+use crate::args::Quotes;
 use crate::notation;
 
 pub(super) const DELIMITERS: [char; 4] = [',', ';', '\t', '|'];
@@ -76,11 +77,17 @@ pub(super) struct Dialect {
     pub(super) delimiter: char,
     /// True if spaces around cells are layout.
     pub(super) is_padded: bool,
+    /// The user's choice, if there is one.
+    pub(super) quotes: Option<Quotes>,
 }
 
 impl Table {
     /// Reads up to the header: the first line that names the columns of keys and values.
-    pub(super) fn find(lines: &mut Lines<impl Read>, columns: Columns<'_>) -> Result<Self, String> {
+    pub(super) fn find(
+        lines: &mut Lines<impl Read>,
+        columns: Columns<'_>,
+        quotes: Option<Quotes>,
+    ) -> Result<Self, String> {
         let needed = &columns.names()[..2];
         let mut first: Option<String> = None;
         for title_count in 0..=TITLES_MAX {
@@ -88,7 +95,7 @@ impl Table {
             first.get_or_insert_with(|| quoted(line.as_bytes()));
             for delimiter in DELIMITERS {
                 let is_padded = line.split(delimiter).skip(1).all(|name| name.starts_with(' '));
-                let dialect = Dialect { delimiter, is_padded };
+                let dialect = Dialect { delimiter, is_padded, quotes };
                 let header = dialect.split(line.clone(), || Ok(None)).unwrap_or_default();
                 let has =
                     |name: &&str| header.iter().any(|it| it.trim().eq_ignore_ascii_case(name));
@@ -108,8 +115,8 @@ impl Table {
     }
 
     /// The layout of a file of keys and values that begins with `line`.
-    pub(super) fn without_header(line: &str) -> Result<Self, String> {
-        let dialects = DELIMITERS.map(|delimiter| Dialect { delimiter, is_padded: false });
+    pub(super) fn without_header(line: &str, quotes: Option<Quotes>) -> Result<Self, String> {
+        let dialects = DELIMITERS.map(|delimiter| Dialect { delimiter, is_padded: false, quotes });
         let fits =
             |it: &Dialect| it.split(line.to_owned(), || Ok(None)).is_ok_and(|row| row.len() == 2);
         let [dialect] = dialects.into_iter().filter(fits).collect::<Vec<Dialect>>()[..] else {
@@ -192,14 +199,15 @@ impl Dialect {
         while at <= text.len() {
             at = text.len() - text[at..].trim_start_matches(is_padding).len();
             let mut cell: Option<String> = None;
-            if text[at..].starts_with('"') {
+            if text[at..].starts_with('"') && self.quotes != Some(Quotes::Literal) {
                 let end = closing_quote(&mut text, at + 1, &mut more)?;
                 (cell, at) = (Some(text[at + 1..end].replace("\"\"", "\"")), end + 1);
             }
             let rest = text[at..].split(self.delimiter).next().unwrap_or_default();
             if cell.is_some() && !rest.trim().is_empty() {
                 return Err(format!(
-                    "{} follows a closing quote; to escape a quote in a quoted cell, double it",
+                    "{} follows a closing quote; to escape a quote in a quoted cell, double it, or pass --quotes \
+                     literal if cells are never quoted",
                     quoted(rest.as_bytes())
                 ));
             }
@@ -212,7 +220,24 @@ impl Dialect {
             });
             at += rest.len() + 1;
         }
+        self.check_quotes_are_meant(&text, row.len())?;
         Ok(row)
+    }
+
+    /// Rejects a row whose lines are complete rows by themselves. Many programs write tab-separated files without any
+    /// quoting, and two stray quotes would merge all rows between them into one cell.
+    fn check_quotes_are_meant(self, text: &str, cell_count: usize) -> Result<(), String> {
+        let is_row =
+            |line: &str| line.is_empty() || line.split(self.delimiter).count() == cell_count;
+        let may_be_unquoted = self.quotes.is_none() && matches!(self.delimiter, '\t' | '|');
+        if may_be_unquoted && cell_count > 1 && text.contains('\n') && text.lines().all(is_row) {
+            return Err(format!(
+                "a quoted cell spans {} lines, but each of them could also be a row; pass --quotes csv if it is one \
+                 cell, or --quotes literal if the quotes are text",
+                text.lines().count()
+            ));
+        }
+        Ok(())
     }
 }
 
@@ -229,7 +254,10 @@ fn closing_quote(
             None => {
                 at = text.len();
                 let line = more()?.filter(|line| at + line.len() < RECORD_BYTES_MAX);
-                text.extend(["\n", &line.ok_or("a quote is not closed")?]);
+                text.extend([
+                    "\n",
+                    &line.ok_or("a quote is not closed; pass --quotes literal if it is text")?,
+                ]);
             }
         }
     }

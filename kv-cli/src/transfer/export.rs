@@ -3,8 +3,10 @@
 use std::fs;
 use std::io::{BufWriter, Write};
 
+use kv_client::Timestamp;
 use kv_client::blocking::Snapshot;
 use kv_client::{Key, KeyInfo};
+use kv_transfer::SourceTime;
 use kv_transfer::Value;
 use kv_types::values::Head;
 use serde_json::json;
@@ -82,6 +84,7 @@ fn write_all(
     let (cluster, at) = (&session.cluster(), snapshot.timestamp());
     let keys = args.scan.keys(snapshot).with_strings(cluster.sizes.string_bytes);
     let mut leased = LeasedKeys::fetch(session, at)?;
+    let time = source_time(session, at)?;
     let count: u64 = many::walk(keys, args.scan.limit, |page| {
         session.client.wait(async {
             for info in page {
@@ -92,7 +95,7 @@ fn write_all(
                 let value = Value { cluster, at, key, head: head(info) };
                 let visit = value.visit(|record| {
                     on_record();
-                    write(&record.cells(), &mut out)
+                    write(&time.convert(record).cells(), &mut out)
                 });
                 visit.await?;
             }
@@ -100,6 +103,14 @@ fn write_all(
         })
     })?;
     Ok(count - leased.report(session))
+}
+
+/// The moment of an export, by which its expiry times are converted to wall time. An eventual keyspace has no other.
+pub(crate) fn source_time(session: &Session, at: Timestamp) -> Result<SourceTime, Failure> {
+    if session.client.is_eventual() {
+        return Ok(SourceTime::default());
+    }
+    Ok(session.client.wait(SourceTime::of(session.client.store(), at))?)
 }
 
 fn head(info: &KeyInfo) -> Head {

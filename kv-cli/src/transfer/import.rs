@@ -7,11 +7,12 @@ use std::io::{self, BufWriter, Read, Seek as _, Write};
 use std::iter;
 use std::ops::Range;
 use std::os::unix::fs::FileExt as _;
+use std::time::SystemTime;
 
 use kv_client::indexes::{Definition, Source as IndexSource};
 use kv_client::{Key, Setting};
 use kv_transfer::record::Record;
-use kv_transfer::{Existing, Kinds, rdb};
+use kv_transfer::{Existing, ImportOptions, Kinds, moment, rdb};
 use kv_types::values::Kind;
 use serde_json::json;
 
@@ -36,12 +37,15 @@ struct Source<'a> {
     args: &'a ImportArgs,
     table: Option<TableImport>,
     is_under_unique_index: bool,
+    options: ImportOptions,
 }
 
 /// The findings of the first pass.
 #[derive(Default)]
 struct Survey {
     count: u64,
+    /// Those of them that have expired, and are skipped.
+    expired_count: u64,
     is_typed: bool,
     kinds: Kinds,
     hasher: DefaultHasher,
@@ -54,8 +58,14 @@ pub(super) fn mistake(args: &ImportArgs, what: impl Display) -> Failure {
 
 impl<'a> Source<'a> {
     fn open(args: &'a ImportArgs) -> io::Result<Self> {
-        let new =
-            |file, is_copy| Self { file, is_copy, args, table: None, is_under_unique_index: false };
+        let new = |file, is_copy| Self {
+            file,
+            is_copy,
+            args,
+            table: None,
+            is_under_unique_index: false,
+            options: ImportOptions::default(),
+        };
         let pipe: Box<dyn Read> = match args.file.as_os_str() == "-" {
             true => Box::new(io::stdin()),
             false => match File::open(&args.file)? {
@@ -93,9 +103,15 @@ impl<'a> Source<'a> {
         if self.table.is_some() { "row" } else { "record" }
     }
 
-    /// Visits all records.
+    /// Visits all records that have not expired.
     fn pass(&self, mut visit: impl FnMut(Record) -> Result<(), Failure>) -> Result<(), Failure> {
-        self.rows()?.try_for_each(|row| row?.1.into_iter().try_for_each(&mut visit))
+        self.rows()?.try_for_each(|row| {
+            row?.1.into_iter().filter(|it| self.is_live(it)).try_for_each(&mut visit)
+        })
+    }
+
+    fn is_live(&self, record: &Record) -> bool {
+        !record.has_expired(self.options.now_ms)
     }
 
     fn survey(&self, session: &Session, is_online: bool) -> Result<Survey, Failure> {
@@ -116,6 +132,8 @@ impl<'a> Source<'a> {
             let Some(first) = records.first() else { continue };
             if self.table.is_some() {
                 keys.add(first, line)?;
+            } else if !self.is_live(first) {
+                survey.expired_count += 1;
             } else {
                 survey.is_typed |= !first.is_plain();
                 survey.kinds.note(first);
@@ -140,7 +158,8 @@ impl<'a> Source<'a> {
         let mut checks: Vec<UniqueValues> = unique.iter().map(UniqueValues::new).collect();
         let mut is_covered = false;
         for row in self.rows()? {
-            let (line, records) = row?;
+            let (line, mut records) = row?;
+            records.retain(|record| self.is_live(record));
             for (index, check) in unique.iter().zip(&mut checks) {
                 for record in records.iter().filter(|record| record.key.starts_with(&index.prefix))
                 {
@@ -197,13 +216,17 @@ impl<'a> Source<'a> {
             session.client.wait(kinds.fetch(&session.cluster(), session.client.keyspace_id()))?;
         }
         let mut number: u64 = 0;
-        let check = |record: Record| {
-            number += 1;
-            kinds
-                .follow(&record, is_eventual)
-                .map_err(|what| mistake(self.args, format!("record {number}: {what}")))
-        };
-        self.pass(check)
+        for row in self.rows()? {
+            for record in row?.1 {
+                number += 1;
+                if self.is_live(&record) {
+                    kinds
+                        .follow(&record, is_eventual)
+                        .map_err(|what| mistake(self.args, format!("record {number}: {what}")))?;
+                }
+            }
+        }
+        Ok(())
     }
 
     /// Stores the records with these numbers, which must be the last ones.
@@ -217,15 +240,20 @@ impl<'a> Source<'a> {
         let target = (&session.cluster(), session.client.keyspace_id());
         let count: u64 = if self.table.is_some() || self.is_under_unique_index {
             let existing = if self.table.is_some() { Existing::Replace } else { Existing::Merge };
-            session.client.wait(kv_transfer::import_atomically(
+            session.client.wait(kv_transfer::import_atomically_with(
                 target,
                 rows,
-                (numbers, existing),
+                (numbers, existing, self.options),
                 note,
             ))?
         } else {
             let records = rows.filter_map(|row| row.map(|mut records| records.pop()).transpose());
-            session.client.wait(kv_transfer::import(target, records, numbers, note))?
+            session.client.wait(kv_transfer::import_with(
+                target,
+                records,
+                (numbers, self.options),
+                note,
+            ))?
         };
         if count == total {
             Ok(())
@@ -263,7 +291,9 @@ pub(crate) fn import(
     if let Some(name) = &args.table {
         source.table = Some(TableImport::plan(session, args, name, &source.file, is_online)?);
     }
-    let Survey { count, is_typed, kinds, mut hasher } = source.survey(session, is_online)?;
+    source.options = options(session, args, is_online)?;
+    let Survey { count, expired_count, is_typed, kinds, mut hasher } =
+        source.survey(session, is_online)?;
     if count == 0 {
         session.remark(&format!("warning: {} has no records", input::name(&args.file)));
     }
@@ -296,15 +326,40 @@ pub(crate) fn import(
         table.prepare(session, out)?;
     }
     store_all(session, &source, earlier..count, bookmark)?;
-    let text = match counted(count - earlier, source.unit()) {
+    // A resumed run cannot tell which of the expired records the earlier one has stored.
+    let skipped = if earlier == 0 { expired_count } else { 0 };
+    let imported = count - earlier - skipped;
+    let mut text = match counted(imported, source.unit()) {
         records if earlier == 0 => format!("imported {records}"),
         records => format!("imported {records}, after {earlier} of an earlier run"),
     };
-    let mut answer = json!({ "imported": count - earlier, "earlier": earlier });
+    let mut answer = json!({ "imported": imported, "earlier": earlier });
+    if expired_count > 0 {
+        text += &format!("; skipped {}", counted(expired_count, "expired record"));
+        answer["expired"] = expired_count.into();
+    }
     if let Some(table) = &source.table {
         answer["table"] = table.json();
     }
     session.style.print(&text, &answer, out)
+}
+
+fn options(
+    session: &Session,
+    args: &ImportArgs,
+    is_online: bool,
+) -> Result<ImportOptions, Failure> {
+    let mut options = ImportOptions::default();
+    if is_online {
+        let client = &session.client;
+        options = client.wait(ImportOptions::now(client.store(), client.keyspace_id()))?;
+    } else {
+        options.now_ms = moment::millis(SystemTime::now());
+    }
+    // The default keyspace has no settings, and its strings can take the fast path.
+    options.skips_default_ttl =
+        args.no_default_ttl && session.keyspace_name() != kv_types::keyspace::DEFAULT_NAME;
+    Ok(options)
 }
 
 /// The unique indexes of the keyspace. An eventual one has none, and must stay writable without the meta group.

@@ -28,6 +28,7 @@ mod whole;
 
 pub(crate) use csv::write_cell;
 pub(crate) use export::export;
+pub(crate) use export::source_time;
 pub(crate) use import::import;
 pub(crate) use jsonl::write as write_record;
 pub(crate) use leased::LeasedKeys;

@@ -38,10 +38,11 @@ impl<'a, R: Read> Records<'a, R> {
         let (mut lines, mut table): (Lines<R>, Option<Table>) = (Lines::new(source), None);
         if let Some(first) = lines.next_filled()? {
             let is_json: bool = is_json(args, &first);
-            table = args.no_header.then(|| Table::without_header(&first)).transpose()?;
+            table =
+                args.no_header.then(|| Table::without_header(&first, args.quotes)).transpose()?;
             lines.give_back(first);
             if !is_json && table.is_none() {
-                table = Some(Table::find(&mut lines, columns)?);
+                table = Some(Table::find(&mut lines, columns, args.quotes)?);
             }
         }
         Ok(Self { lines, columns, table, list: None })

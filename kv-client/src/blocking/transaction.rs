@@ -51,6 +51,7 @@ impl Transaction {
         fn delete(self: &mut Self, key: impl Into<Bytes>) -> Result<(), ClientError>;
         fn cas(self: &mut Self, key: impl Into<Bytes>, expect: Expect, value: impl Into<Bytes>)
             -> Result<CasResult, ClientError>;
+        fn keys(self: &mut Self, range: impl Into<KeyRange>) -> Result<Vec<Bytes>, ClientError>;
         fn page(self: &mut Self, range: impl Into<KeyRange>, limit: PageLimit)
             -> Result<Page, ClientError>;
         fn commit(self: Self) -> Result<Option<Timestamp>, ClientError>;

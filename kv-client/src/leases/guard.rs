@@ -122,6 +122,7 @@ impl Guard {
             | Call::Holdings(..)
             | Call::Meeting(_)
             | Call::Schema
+            | Call::Time
             | Call::Access => {}
         }
         client.send(call).await

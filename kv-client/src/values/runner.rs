@@ -1,9 +1,10 @@
 //! The ways in which the operation of a handle is carried out.
 
+use std::collections::BTreeSet;
 use std::marker::PhantomData;
 use std::pin::Pin;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
 
 use bytes::Bytes;
 use kv_router::{Call, TxnHandle, TxnOp};
@@ -76,8 +77,8 @@ enum Scope {
     Alone,
     /// That of a timestamp.
     At(Timestamp),
-    /// That of a transaction, with its mark of an abort.
-    Txn(TxnHandle, Arc<AtomicBool>),
+    /// That of a transaction, with its mark of an abort and the keys that it has updated.
+    Txn(TxnHandle, Arc<AtomicBool>, Arc<Mutex<BTreeSet<Bytes>>>),
 }
 
 impl Async<'_> {
@@ -125,10 +126,18 @@ impl Async<'_> {
         let call = match &self.scope {
             Scope::Alone => Call::Run { key, op: ops.swap_remove(0).into(), at: None },
             Scope::At(at) => Call::Run { key, op: ops.swap_remove(0).into(), at: Some(*at) },
-            Scope::Txn(txn, _) => Call::Txn { txn: *txn, op: TxnOp::Run { key, ops } },
+            Scope::Txn(txn, _, updated) => {
+                if ops.iter().any(Op::is_update) {
+                    updated
+                        .lock()
+                        .unwrap_or_else(PoisonError::into_inner)
+                        .insert(key.bytes.clone());
+                }
+                Call::Txn { txn: *txn, op: TxnOp::Run { key, ops } }
+            }
         };
         let reply = self.client.call(call).await;
-        if let (Scope::Txn(_, is_aborted), Err(error)) = (&self.scope, &reply) {
+        if let (Scope::Txn(_, is_aborted, _), Err(error)) = (&self.scope, &reply) {
             is_aborted.fetch_or(error.is_aborted(), Ordering::Relaxed);
         }
         driver::done(reply?)
@@ -166,7 +175,10 @@ impl Snapshot {
 
 impl Transaction {
     pub(crate) fn runner(&mut self) -> Async<'_> {
-        Async::new(self.client.clone(), Scope::Txn(self.handle, Arc::clone(&self.is_aborted)))
+        Async::new(
+            self.client.clone(),
+            Scope::Txn(self.handle, Arc::clone(&self.is_aborted), Arc::clone(&self.updated)),
+        )
     }
 }
 

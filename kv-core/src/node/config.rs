@@ -44,6 +44,9 @@ pub struct NodeConfig {
     /// The age up to which earlier versions can be read, counted from the newest write of a shard.
     /// Older versions are dropped. Default 10 minutes.
     pub retention: Duration,
+    /// The longest outage that cluster time skips by itself; zero for none. A longer one looks the same as clocks that
+    /// are all wrong, and keys that expire do not come back. Default 7 days.
+    pub time_step_max: Duration,
     /// The settings of gossip and failure detection.
     pub gossip: GossipConfig,
     /// The highest level that the node knows: that of the program, except in simulations of an
@@ -87,6 +90,7 @@ impl NodeConfig {
             slack_bytes: 8 * 1024 * 1024,
             node_slack_bytes: 256 * 1024 * 1024,
             retention: Duration::from_secs(600),
+            time_step_max: Duration::from_secs(7 * 86_400),
             gossip: GossipConfig::default(),
             newest: Level::NEWEST,
             auto_upgrade: false,

@@ -7,8 +7,9 @@ use core::time::Duration;
 
 use crate::access::Access;
 use crate::cluster::ClusterMap;
+use crate::cluster_time::TimeProblem;
 use crate::gossip::MemberState;
-use crate::id::{Address, LogId, LogIndex, NodeId, RequestHandle, ShardId, Term};
+use crate::id::{Address, LogId, LogIndex, NodeId, RequestHandle, ShardId, Term, Timestamp};
 use crate::level::Level;
 use crate::observe::{Histogram, Host};
 use crate::raft::{Contradiction, Role};
@@ -245,6 +246,18 @@ pub enum Event {
     ClockJudged {
         /// The milliseconds by which it is ahead; none if it is right.
         error_ms: Option<i64>,
+    },
+    /// Cluster time has stepped forward while this node led the meta group.
+    TimeStepped {
+        /// The bound of the timestamps before the step.
+        from: Timestamp,
+        /// The time that was skipped.
+        length: Duration,
+    },
+    /// As leader of the meta group: a problem with cluster time has begun, or has ended.
+    TimeJudged {
+        /// The problem, if there is one now.
+        problem: Option<TimeProblem>,
     },
     /// A keyspace was dropped.
     KeyspaceDropped {

@@ -61,6 +61,7 @@ fn letter_of(payload: &[u8]) -> Option<char> {
         Command::Forget { .. } => Some('g'),
         Command::Noop
         | Command::RaiseBound(_)
+        | Command::RaiseTime(_)
         | Command::RaiseWatermark { .. }
         | Command::Meta(_)
         | Command::Configuration(_)

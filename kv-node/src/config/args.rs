@@ -287,6 +287,10 @@ pub(crate) struct StartArgs {
     #[arg(long, value_name = "SECONDS", default_value_t = 600)]
     #[arg(value_parser = clap::value_parser!(u64).range(1..=31_536_000))]
     pub(crate) retention: u64,
+    /// Longest outage that cluster time skips by itself, or 0 for none. After a longer one, keys expire late until you
+    /// run 'kv cluster time --step'. The limit protects keys with a TTL if all clocks are wrong. Set it on every node.
+    #[arg(long, value_name = "DURATION", default_value = "7d", value_parser = humantime::parse_duration)]
+    pub(crate) time_step_max: std::time::Duration,
     #[command(flatten)]
     pub(crate) backups: crate::runtime::backups::BackupArgs,
     /// Period in which the background scrub reads all stored data, to find corruption while other replicas

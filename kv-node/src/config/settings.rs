@@ -85,6 +85,8 @@ pub(crate) struct Settings {
     pub(crate) lease: Option<LeaseConfig>,
     /// Time for which old values stay readable.
     pub(crate) retention: Duration,
+    /// The longest outage that cluster time skips by itself.
+    pub(crate) time_step_max: Duration,
     /// True to raise the cluster as soon as all members can.
     pub(crate) auto_upgrade: bool,
     /// Time from which a request counts as slow.
@@ -143,6 +145,7 @@ impl Settings {
             timings: self.timings,
             lease,
             retention,
+            time_step_max: self.time_step_max,
             auto_upgrade,
             slow_after,
             traces,
@@ -281,6 +284,7 @@ impl StartArgs {
             ),
             processor_count,
             retention: Duration::from_secs(self.retention),
+            time_step_max: self.time_step_max,
             auto_upgrade: self.auto_upgrade,
             slow_after: Duration::from_millis(self.slow_ms),
             collector: self.otlp,

@@ -26,6 +26,7 @@ use crate::config::settings::Settings;
 use crate::error::NodeError;
 use crate::net::sockets;
 use crate::observe::counters::Counters;
+use crate::runtime::memory::Share;
 use crate::runtime::shutdown::{Phase, Shutdown};
 use crate::runtime::{random, run};
 use crate::security::{Port, Security};
@@ -120,17 +121,19 @@ impl Frontends {
             let frontend = |listener: Option<TcpListener>, name| {
                 listener.map(|it| Frontend::new(it, name, &slots, shared, availability)).transpose()
             };
+            let budgets = settings.memory.frontend_budgets();
             let http = frontend(self.http, "HTTP")?.map(|(frontend, listener)| {
-                http::Server::new(frontend, &endpoints, settings).map(|server| (server, listener))
+                http::Server::new(frontend, &endpoints, (settings, &budgets))
+                    .map(|server| (server, listener))
             });
             let etcd = frontend(self.etcd, "the etcd API")?.map(|(frontend, listener)| {
-                etcd::Server::new(frontend, &endpoints, settings, member)
+                etcd::Server::new(frontend, &endpoints, (settings, &budgets), member)
                     .map(|server| (server, listener))
             });
             (frontend(self.redis, "the Redis API")?, http.transpose()?, etcd.transpose()?)
         };
         let config = kv_gate::Config {
-            bytes_max: settings.memory.frontend_bytes(),
+            bytes_max: settings.memory.share(Share::Redis),
             script_count_max: settings.memory.script_count(),
             leader_wait: settings.leader_wait,
             client_count_max: slots.available_permits(),

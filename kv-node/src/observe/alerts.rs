@@ -5,7 +5,8 @@ use serde_json::Value;
 use super::metrics::{
     APPLIED, BACKUP_AGE, BACKUP_FAILING, BACKUP_INTERVAL, BUILD, CATCH_UP_RESTARTS, CERTIFICATE,
     CLOCK, COMMITTED, DAMAGED, DISK, DIVERGED, DURATION, ELECTIONS, FEED_LAG, FOREIGN_PEERS, FREE,
-    FULL, IN_DOUBT_AGE, IS_LEADER, MARGIN, PEER_UP, REQUESTS, ROUND_TRIP, SYNCS, TWINS, failures,
+    FULL, IN_DOUBT_AGE, IS_LEADER, MARGIN, PEER_UP, REQUESTS, ROUND_TRIP, SYNCS, TIME_PROBLEM,
+    TWINS, failures,
 };
 
 /// Rules, each with its name, severity, the time for which it must hold, its query and its summary.
@@ -102,6 +103,9 @@ pub(super) fn rules() -> String {
             "abs({CLOCK} - timestamp({CLOCK})) > 0.5",
             "The clock of {{ $labels.instance }} differs from that of Prometheus by {{ $value | \
              humanizeDuration }}.";
+        KvClusterTimeDoubtful: warning after "2m",
+            "max by (job) ({TIME_PROBLEM}) == 1",
+            "Cluster time may be wrong, so keys may expire at the wrong time. Run kv cluster time.";
     };
     format!("# Written by 'kv-node monitoring'.\ngroups:\n- name: kv\n  rules:\n{rules}")
 }

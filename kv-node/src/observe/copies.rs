@@ -1,8 +1,9 @@
 //! Notices to operators about shards with too few copies.
 
-use kv_core::availability::{Remedy, few_copies};
+use kv_core::availability::{Remedy, few_copies_with_zones};
 use kv_core::cluster::ClusterMap;
 use kv_core::id::NodeId;
+use kv_core::zones::Zones;
 
 /// The last notice, so that a change of the map repeats nothing.
 #[derive(Debug, Default)]
@@ -13,8 +14,8 @@ pub(crate) struct CopiesNotice {
 impl CopiesNotice {
     /// Logs whether the shards of a map have enough copies to survive the loss of a node, if that
     /// has changed.
-    pub(crate) fn look(&mut self, me: NodeId, map: &ClusterMap) {
-        let few = few_copies(map);
+    pub(crate) fn look(&mut self, me: NodeId, map: &ClusterMap, zones: &Zones) {
+        let few = few_copies_with_zones(map, Some(zones));
         let found = few.as_ref().map(|few| (few.copies, few.remedy));
         if found == self.told {
             return;

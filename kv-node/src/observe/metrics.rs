@@ -255,6 +255,12 @@ metrics! {
     CLOCK: GAUGE "kv_time_seconds" [],
         "Wall clock of the node, as Unix time.",
         |it, _| one(seconds(it.report.unix_ms.unwrap_or(0) * 1_000));
+    TIME_LAG: GAUGE "kv_cluster_time_lag_seconds" [],
+        "How far cluster time is behind the nodes' clocks, on the meta leader; negative if it is ahead.",
+        |account, _| account.report.time.map_or_else(Vec::new, |time| one(Reading::Number(time.lag_ms as f64 / 1e3)));
+    TIME_PROBLEM: GAUGE "kv_cluster_time_doubtful" [],
+        "1 on the meta leader while cluster time differs from the clocks, or no majority of those agree.",
+        |account, _| account.report.time.map_or_else(Vec::new, |time| one(time.problem().is_some()));
     MEMORY: GAUGE "process_resident_memory_bytes" [],
         "Resident memory of the process, on Linux.",
         |it, _| one(it.report.host.memory_bytes);

@@ -25,6 +25,7 @@ use std::time::Duration;
 use kv_core::access::Access;
 use kv_core::client::ClusterPin;
 use kv_core::cluster::ClusterMap;
+use kv_core::cluster_time::{LAG_WARNING, period};
 use kv_core::id::{ClusterId, NodeId, RequestHandle, ShardId, Term};
 use kv_core::node::{Arrival, Event, Input, LinkState, Node, Output, Status};
 use kv_core::observe::{Host, Span};
@@ -256,7 +257,7 @@ impl Executor {
         let mut alarm = std::pin::pin!(tokio::time::sleep_until(self.wake_at()));
         let mut arrived = Arrived::default();
         if let Some(map) = self.node.map() {
-            self.copies.look(self.node.identity().node, map);
+            self.copies.look(self.node.identity().node, map, self.node.zones());
         }
         self.begin()?;
         while self.refused_by.is_none() {
@@ -648,7 +649,7 @@ impl Executor {
                 tracing::debug!("{me} has version {version} of the cluster map");
                 if let Some(map) = self.node.map() {
                     self.links.follow(map, me);
-                    self.copies.look(me, map);
+                    self.copies.look(me, map, self.node.zones());
                 }
             }
             Event::LevelRaised { level } => tracing::info!(
@@ -682,6 +683,18 @@ impl Executor {
             ),
             Event::ClockJudged { error_ms: None } => {
                 tracing::info!("the clock of {me} agrees with the others again")
+            }
+            // Most changes of leader skip a few seconds.
+            Event::TimeStepped { length, .. } if *length < LAG_WARNING => {}
+            Event::TimeStepped { from, length } => tracing::info!(
+                "cluster time has skipped {} to match the nodes' clocks; the last version before that is {from}",
+                period(length.as_millis() as u64)
+            ),
+            Event::TimeJudged { problem: Some(problem) } => {
+                tracing::warn!("{problem}. {}", problem.advice())
+            }
+            Event::TimeJudged { problem: None } => {
+                tracing::info!("cluster time matches the nodes' clocks again")
             }
             Event::KeyspaceDropped { name, is_final: true } => {
                 tracing::info!("keyspace '{name}' is dropped permanently")

@@ -39,6 +39,7 @@ use crate::net::replies::MemoryBudget;
 use crate::observe::counters::Counters;
 use crate::runtime::clock::Clock;
 use crate::runtime::executor::{Executor, Inbox, Published, Surroundings};
+use crate::runtime::memory::Share;
 use crate::runtime::shutdown::{Phase, Shutdown};
 use crate::runtime::{random, stop};
 use crate::security::{Audit, Certificates, Security};
@@ -195,7 +196,7 @@ impl BoundNode {
         let (stored_sender, stored) = mpsc::unbounded_channel();
         let seed = random::number()?;
         let (reply_budget, counters) = (
-            Arc::new(MemoryBudget::new(settings.memory.reply_bytes())),
+            Arc::new(MemoryBudget::new(settings.memory.share(Share::Replies))),
             Arc::<Counters>::default(),
         );
         let (mut recovered, mut disk) =
@@ -245,7 +246,7 @@ impl BoundNode {
                 clients_sender,
                 shared,
                 replies,
-                settings.memory.request_bytes(),
+                settings.memory.share(Share::LargeRequests),
                 shutdown.clone(),
             ),
             counters: Arc::clone(&counters),

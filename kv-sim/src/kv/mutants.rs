@@ -390,6 +390,25 @@ pub(super) const ALL: &[Mutant] = mutants! {
     Core::OneShardConfirmed: "zoo/frozen-reads", 0, "strict-serializability";
     Core::ErrorUnconfirmed: "zoo/frozen-reads", 4, "strict-serializability";
     Core::ConfirmationIgnoresGrant: "zoo/frozen-reads", 7, "strict-serializability";
+    Core::IssuesBeforeStep: "time/three-nodes", 0, "clock-part";
+    Core::StepsOnOwnClock: "time/three-nodes", 0, "clock-part";
+    Core::StepLimitIgnored: "time/single-node", 0, "clock-part";
+    Core::InheritedLagSkipped: "time/three-nodes", 0, "time";
+    Core::StepsTwice: "time/three-nodes", 0, "clock-part";
+    Core::NoIdleRaise: "time/idle", 0, "time";
+    Core::RetentionCountsGap: "time/single-node", 0, "time";
+    Core::LeaseAgeCountsGain: "time/single-node", 0, "time";
+    Core::RestoreDoesNotAdvance: "time/single-node", 0, "time";
+    Core::UpdateDropsAttachment: "features/calm", 0, "features";
+    Core::PutKeepsAttachment: "features/calm", 0, "features";
+    Core::FieldSweepDropsAttachment: "features/calm", 0, "features";
+    Core::BackupKeepsStickyKeys: "features/calm", 0, "features";
+    Core::DefaultTtlHidden: "redis/settings", 0, "redis-settings";
+    Core::CopyTakesDefaultTtl: "redis/settings", 0, "redis-settings";
+    Core::OffsetNotCharged: "redis/settings", 0, "redis-settings";
+    Core::ShrinkingTransactionRefused: "redis/settings", 0, "redis-settings";
+    Core::StreamEntriesExempt: "redis/settings", 0, "redis-settings";
+    Core::SelectSkipsVacate: "redis/settings", 0, "redis-settings";
 };
 
 /// Returns whether `id` names a mutant of kv-types or one in the table, which lists all those of the layers.

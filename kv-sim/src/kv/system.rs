@@ -39,6 +39,7 @@ use crate::kv::clients::caller::Caller;
 use crate::kv::clients::client::quiet;
 use crate::kv::clients::groups::{self, Group};
 use crate::kv::clients::{operator, upgrader};
+use crate::kv::cluster::calendar::Calendar;
 use crate::kv::cluster::copies::Copies;
 use crate::kv::cluster::disks::{self, RESERVE_BYTES, Repairs};
 use crate::kv::cluster::handshakes::HomeCluster;
@@ -49,7 +50,7 @@ use crate::kv::cluster::server::{Server, Settings, empty_identity, node_config};
 use crate::kv::cluster::wall_clocks;
 use crate::kv::marks::{self, SafetyNets};
 use crate::kv::note::Note;
-use crate::kv::picture;
+use crate::kv::{picture, workloads};
 use crate::scenario::{AvailabilityCheck, DiskSpace, Expect, Scenario};
 
 /// Calls of a Vfs among which a crash chooses: a write of the log with a new segment and a release,
@@ -72,6 +73,8 @@ pub struct KvSystem {
     progress: Progress,
     safety_nets: SafetyNets,
     clock_part: ClockPart,
+    /// Set if the workload moves the wall clocks. It then checks timestamps instead of `clock_part`.
+    calendar: Option<Calendar>,
     diagnosis: Option<Diagnosis>,
     admission: Option<Admission>,
     observer: Option<cells::Observer>,
@@ -192,6 +195,7 @@ impl KvSystem {
             progress: Progress::default(),
             safety_nets: SafetyNets::new(&scenario.never)?,
             clock_part: ClockPart::new(scenario.faults.iter().map(FaultSpec::kind)),
+            calendar: workload.moves_clocks().then(Calendar::default),
             diagnosis: (scenario.expect == Expect::Diagnosis)
                 .then(|| Diagnosis::new(scenario.safety)),
             admission: workload
@@ -308,6 +312,7 @@ impl System for KvSystem {
         if boot.restart_count == 0 {
             self.disks[&boot.process].set_space_rule(self.space_rule(boot.seed));
         }
+        self.calendar.iter().for_each(|calendar| calendar.on_boot(boot.process));
         let fresh_incarnation = Incarnation(CoreRng::fork(boot.seed, "incarnation").next_u64());
         let release = self.releases.choose(&boot);
         self.releases.set(boot.process, release);
@@ -337,6 +342,7 @@ impl System for KvSystem {
             admission: self.admission.clone(),
             unix_epoch: wrong
                 .map_or_else(|| wall_clocks::unix_epoch(&self.scenario, &boot), |it| it.1),
+            calendar: self.calendar.clone(),
             auto_upgrade: self.raises_itself && !self.scenario.cluster.is_born_raised,
             has_users: self.groups[0].workload.has_users(),
             is_observed: self.observer.is_some(),
@@ -364,9 +370,12 @@ impl System for KvSystem {
             && let Some((group, index)) = groups::find(&mut self.groups, index)
         {
             let boot = Boot { process: ProcessId::Client(index), ..boot };
-            let mut client: Box<dyn Caller> = match &group.deployment {
-                Some(deployment) => deployment.client(&group.scenario, boot),
-                None => group.workload.client(&group.scenario, boot),
+            let mut client: Box<dyn Caller> = match (&group.deployment, &self.calendar) {
+                (Some(deployment), _) => deployment.client(&group.scenario, boot),
+                (None, Some(calendar)) => {
+                    workloads::time::client(&group.scenario, boot, calendar.clone())
+                }
+                (None, None) => group.workload.client(&group.scenario, boot),
             };
             if group.journal.is_some() {
                 client.enable_journal();
@@ -400,6 +409,7 @@ impl System for KvSystem {
             return;
         }
         self.invariants.on_crash(server);
+        self.calendar.iter().for_each(|calendar| calendar.on_crash(server, self.disks.len()));
         let disk = &self.disks[&server];
         if !in_flight.is_empty() {
             if rng.chance(500_000) {
@@ -470,7 +480,10 @@ impl System for KvSystem {
         match machine.replica().and_then(|replica| replica.node().last_issued()) {
             Some(last) => {
                 self.groups.iter_mut().for_each(|it| it.history.on_issued(step.now, last.1));
-                self.clock_part.on_step(step.process, step.now, last)
+                match &self.calendar {
+                    Some(calendar) => calendar.on_issued(step.now, last.1),
+                    None => self.clock_part.on_step(step.process, step.now, last),
+                }
             }
             None => Ok(()),
         }
@@ -643,7 +656,13 @@ impl System for KvSystem {
             Check::pass("quorums-overlap", "quorums of consecutive configurations overlapped"),
             Check::pass("members-lead", "every leader was a voter with a current configuration"),
             Check::pass("one-life-per-node", "no node reused its identity after losing its data"),
-            self.clock_part.judge(),
+            match self.calendar {
+                Some(_) => Check::pass(
+                    "clock-part",
+                    "timestamps showed true time wherever it could be known",
+                ),
+                None => self.clock_part.judge(),
+            },
             self.progress.judge(),
         ];
         checks.extend(self.monitor.judge());

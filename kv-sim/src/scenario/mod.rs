@@ -526,7 +526,9 @@ impl Scenario {
             disk: self.disk,
             // Only there do wall clocks decide anything. Elsewhere they are up to an hour apart.
             clocks: match self.is_eventual() {
-                _ if self.faults.contains(&FaultSpec::WrongClock) => {
+                _ if self.faults.contains(&FaultSpec::WrongClock)
+                    || self.workload.kind == "time" =>
+                {
                     ClockProfile { offset_max: 0, ..ClockProfile::default() }
                 }
                 // Tokens expire by wall clocks, and their model allows for this much skew. Applications compare

@@ -177,6 +177,12 @@ tests:
   - {<<: *fires, exp_samples: [{labels: '{alertname="KvClockWrong"}', value: 1}]}
 - interval: 1m
   input_series:
+  - {series: 'kv_cluster_time_doubtful', values: 0x30 1x30}
+  promql_expr_test:
+  - *quiet
+  - {<<: *fires, exp_samples: [{labels: '{alertname="KvClusterTimeDoubtful"}', value: 1}]}
+- interval: 1m
+  input_series:
   - {series: 'kv_tls_certificate_days_left', values: 15x30 13x30}
   promql_expr_test:
   - *quiet

@@ -84,6 +84,7 @@ pub(super) fn all(name: &'static str) -> Vec<(&'static str, Request)> {
         ("status", Request::Status),
         ("status", Request::Levels),
         ("status", Request::Timestamp),
+        ("status", Request::Time),
         ("status", Request::Keyspaces),
         ("status", Request::Schema),
         ("status", Request::OpenSession { nonce: 1 }),
@@ -142,6 +143,8 @@ pub(super) fn all(name: &'static str) -> Vec<(&'static str, Request)> {
         ),
         ("administration", Request::AddMember { incarnation, address, newest: FormatLevel(0) }),
         ("administration", Request::Admin(AdminRequest::Upgrade)),
+        ("administration", Request::Admin(AdminRequest::StepTime)),
+        ("administration", Request::Admin(AdminRequest::AdvanceTime { past: at, force: true })),
         (
             "administration",
             Request::Admin(AdminRequest::RemoveNode { id: NodeId(9), force: false }),

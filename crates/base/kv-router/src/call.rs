@@ -10,6 +10,7 @@ use alloc::vec::Vec;
 use core::time::Duration;
 
 use kv_types::access::AccessView;
+use kv_types::cluster_time::ClusterTime;
 use kv_types::eventual;
 use kv_types::feed;
 use kv_types::id::{
@@ -196,6 +197,8 @@ pub enum Call {
     /// A question to one shard as of a timestamp of the oracle. Answered by [`Answer::Done`]. Nodes before 0.4.0 refuse
     /// it.
     Inspect(ShardId, Timestamp, Box<Inspection>),
+    /// Cluster time and the wall clocks. Nodes before 0.5.0 tell only cluster time.
+    Time,
 }
 
 /// A successful answer.
@@ -257,6 +260,8 @@ pub enum Answer {
     Lookups(Lookups),
     /// The first millisecond in which a value is gone, or `u64::MAX` if it never expires.
     Expiry(u64),
+    /// Answer to a call for the time.
+    Time(Box<ClusterTime>),
 }
 
 /// The place to which a request goes.
@@ -360,7 +365,7 @@ impl Call {
             Self::Txn { .. } => (Target::Several, Kind::Ask),
             Self::Join { address, .. } => (Target::Node(address), Kind::Change),
             Self::AddMember { .. } => (Target::Shard(ShardId::META), Kind::Change),
-            Self::Levels | Self::Keyspaces | Self::Schema | Self::Access => {
+            Self::Levels | Self::Keyspaces | Self::Schema | Self::Access | Self::Time => {
                 (Target::Shard(ShardId::META), Kind::Ask)
             }
             Self::Admin(request) => match request {
@@ -372,6 +377,8 @@ impl Call {
                 | AdminRequest::ReplaceNode { .. }
                 | AdminRequest::Upgrade
                 | AdminRequest::Zones(_)
+                | AdminRequest::StepTime
+                | AdminRequest::AdvanceTime { .. }
                 | AdminRequest::SetReplicas { .. } => (Target::Shard(ShardId::META), Kind::Change),
             },
         }
@@ -413,6 +420,7 @@ impl Call {
             }
             Self::Keyspaces => ClientRequest::Keyspaces,
             Self::Schema => ClientRequest::Schema,
+            Self::Time => ClientRequest::Time,
             Self::Access => ClientRequest::Access,
             Self::Changes(_, question) => {
                 ClientRequest::Changes { shard, epoch, question: question.clone() }
@@ -506,6 +514,10 @@ impl Call {
             }
             (Self::Meeting(_), ClientReply::Meeting(reply)) => Answer::Meeting(reply),
             (Self::Timestamp, ClientReply::Timestamp(at)) => Answer::Timestamp(at),
+            (Self::Time, ClientReply::Time(time)) => Answer::Time(time),
+            (Self::Time, ClientReply::Timestamp(at)) => {
+                Answer::Time(ClusterTime::of_timestamp(at).into())
+            }
             (Self::Outcome { .. }, ClientReply::Txn(TxnReply::Committed { commit_ts })) => {
                 Answer::Outcome(TxnOutcome::Committed { commit_ts })
             }
@@ -561,6 +573,7 @@ impl Call {
             | Answer::Outcome(TxnOutcome::Aborted)
             | Answer::Buffered
             | Answer::Expiry(_)
+            | Answer::Time(_)
             | Answer::RolledBack
             | Answer::Status(_)
             | Answer::Report(_)

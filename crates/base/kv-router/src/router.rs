@@ -4,6 +4,7 @@ mod batch;
 mod callers;
 mod commit;
 mod confirming;
+mod default_ttl;
 mod drafting;
 mod eventual;
 mod expiry;

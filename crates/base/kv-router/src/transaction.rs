@@ -15,7 +15,7 @@ use core::mem;
 
 use bytes::Bytes;
 use kv_types::codec;
-use kv_types::id::{RequestId, ShardId, Timestamp};
+use kv_types::id::{KeyspaceId, RequestId, ShardId, Timestamp};
 use kv_types::index::{Column, Index, Select, Shape, Source};
 use kv_types::locks::Target;
 use kv_types::op::{Found, KEY_BYTES_MAX, Key, KeyRange, Page, PageLimit, VALUE_BYTES_MAX, Value};
@@ -218,6 +218,8 @@ pub(super) struct Transaction {
     /// The keys that are locked for typed operations.
     tried: BTreeSet<Key>,
     pub(super) drafts: Drafts,
+    /// The default TTLs in milliseconds that it has asked for.
+    pub(super) default_ttls: BTreeMap<KeyspaceId, Option<u64>>,
     /// The lag of the cluster's clock, as the last leader has told it.
     pub(super) lag_ms: u64,
     /// The first millisecond in which a value that the transaction has seen is gone.
@@ -279,6 +281,7 @@ impl Transaction {
             chunked: BTreeSet::new(),
             tried: BTreeSet::new(),
             drafts: Drafts::default(),
+            default_ttls: BTreeMap::new(),
             lag_ms: 0,
             until: None,
             ignored_expiry: None,
@@ -414,6 +417,14 @@ impl Transaction {
     /// The typed updates of a key.
     pub(super) fn script(&self, key: &Key) -> Option<&Script> {
         self.updated.get(key).map(|updated| &updated.script)
+    }
+
+    /// Returns whether the value of a key may be one that the transaction has created.
+    pub(super) fn may_have_created(&self, key: &Key) -> bool {
+        match self.script(key) {
+            Some(script) => script.steps.iter().any(|(_, op)| op.may_create()),
+            None => self.writes.get(key).is_some_and(Option::is_some),
+        }
     }
 
     /// Operations behind the put or delete of their key, if that is its last write.

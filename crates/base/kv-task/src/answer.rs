@@ -5,6 +5,7 @@
 
 use kv_router::Answer;
 use kv_types::access::AccessView;
+use kv_types::cluster_time::ClusterTime;
 use kv_types::id::{NodeId, Timestamp};
 use kv_types::index::SchemaView;
 use kv_types::keyspace::Keyspaces;
@@ -47,6 +48,7 @@ accessors! {
     admin(Answer::Admin(reply)) -> AdminReply = reply;
     joined(Answer::Admin(AdminReply::Joined { id, .. })) -> NodeId = id;
     levels(Answer::Levels(levels)) -> Levels = levels;
+    time(Answer::Time(time)) -> ClusterTime = *time;
     keyspaces(Answer::Keyspaces(view)) -> Keyspaces = view;
     schema(Answer::Schema(view)) -> SchemaView = *view;
     access(Answer::Access(view)) -> AccessView = *view;
@@ -65,9 +67,22 @@ pub struct Description {
     pub bytes: u64,
     /// True for a hash in which a field has a TTL.
     pub has_expiring_fields: bool,
+    /// For `KeyOp::DescribeAttachment`: the commit that marked it as attached to a lease, if the mark is still there.
+    pub attached_at: Option<Timestamp>,
+    /// True if that mark lasts through updates.
+    pub is_sticky: bool,
+    /// True if its shard has a format version with such marks.
+    pub supports_marks: bool,
 }
 
-/// Unwraps the result of `KeyOp::Describe`; none if the key does not exist.
+impl Description {
+    /// Returns whether a lease owns the key, given the version of the lease's row for it.
+    pub fn is_owned_by(&self, row_version: Timestamp) -> bool {
+        self.version == row_version || self.attached_at == Some(row_version)
+    }
+}
+
+/// Unwraps the result of `KeyOp::Describe` or `KeyOp::DescribeAttachment`; none if the key does not exist.
 #[track_caller]
 pub fn description(output: &Output) -> Option<Description> {
     let Output::Ints(numbers) = output else { mismatch() };
@@ -76,6 +91,9 @@ pub fn description(output: &Output) -> Option<Description> {
         version: Timestamp(version.cast_unsigned()),
         bytes: bytes.cast_unsigned(),
         has_expiring_fields: has_expiring_fields == 1,
+        attached_at: numbers.get(4).filter(|at| **at != 0).map(|at| Timestamp(at.cast_unsigned())),
+        is_sticky: numbers.get(5) == Some(&1),
+        supports_marks: numbers.len() > 4,
     })
 }
 

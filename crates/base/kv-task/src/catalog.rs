@@ -4,6 +4,7 @@ use std::any::Any;
 use std::time::Duration;
 
 use kv_router::Call;
+use kv_types::cluster_time::ClusterTime;
 use kv_types::id::Timestamp;
 use kv_types::index::SchemaView;
 use kv_types::keyspace::{self, HOLD_MS, KeyspaceChange, Keyspaces};
@@ -22,6 +23,11 @@ const RENEWAL: Duration = Duration::from_millis(HOLD_MS / 6);
 /// A new timestamp.
 pub async fn timestamp<S: Store>(store: &S) -> Result<Timestamp, S::Error> {
     store.call(Call::Timestamp).await.map(answer::timestamp)
+}
+
+/// Cluster time and the wall clocks.
+pub async fn time<S: Store>(store: &S) -> Result<ClusterTime, S::Error> {
+    store.call(Call::Time).await.map(answer::time)
 }
 
 /// All named keyspaces.

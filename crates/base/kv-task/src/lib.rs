@@ -21,6 +21,7 @@
 
 pub mod answer;
 mod attempts;
+pub mod budget;
 pub mod catalog;
 mod runner;
 mod shared;

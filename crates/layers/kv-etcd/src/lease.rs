@@ -142,8 +142,10 @@ impl<S: Store + 'static> Session<S> {
             keys.iter().try_for_each(|key| self.authorize(Right::Read, &Span::single(key)))?;
         }
         let granted: Duration = kv_watch::ttl_of(&value);
-        let [ttl, granted_ttl] = [kv_watch::time_left(version, granted, at), granted]
-            .map(|it| it.as_secs().cast_signed());
+        let time = catalog::time(&self.leases().store).await?;
+        let [ttl, granted_ttl] =
+            [kv_watch::running_time_left(version, granted, at, &time), granted]
+                .map(|it| it.as_secs().cast_signed());
         Ok(LeaseTimeToLiveResponse { ttl, granted_ttl, keys, ..unknown })
     }
 

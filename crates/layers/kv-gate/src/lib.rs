@@ -61,6 +61,7 @@ mod sharing;
 mod state;
 mod topics;
 mod tracking;
+mod upkeep;
 
 pub use api::{
     ClientId, Computed, Config, Job, LEADER_WAIT_DEFAULT, Observer, Output, Sentinel, Stopwatch,

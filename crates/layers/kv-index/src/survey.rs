@@ -20,6 +20,21 @@ pub struct Survey {
     pub columns: Vec<ColumnSurvey>,
 }
 
+impl Survey {
+    /// The warnings for a unique index over these columns, which cannot check values that it cannot read.
+    pub fn uniqueness_warnings(&self) -> Vec<String> {
+        let warning = |found: &ColumnSurvey| {
+            let problem: String =
+                found.warning(self.key_count).filter(|_| found.unreadable_count > 0)?;
+            Some(format!(
+                "column '{}' {problem}, so their uniqueness is not enforced",
+                found.column
+            ))
+        };
+        self.columns.iter().filter_map(warning).collect()
+    }
+}
+
 /// The findings for one column. Missing values and JSON `null` are in neither count.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]

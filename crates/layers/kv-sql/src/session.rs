@@ -6,6 +6,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use kv_router::TxnHandle;
+use kv_task::budget::Budget;
 use kv_task::{Attempts, MayAbort, Store, StoreError as _};
 use kv_types::id::{KeyspaceId, Timestamp};
 use kv_types::index::{Index, Scalar};
@@ -18,11 +19,14 @@ use crate::error::{Flaw, flaw};
 use crate::executor::{Executor, Memory, Rows};
 use crate::link::{Link, Outcome, Transaction};
 use crate::parser::Statement;
-use crate::syntax::{Access, Command};
+use crate::syntax::{Access, Command, Definition};
 use crate::table::Table;
 
 /// The time for which a statement outside of a transaction runs again if it is aborted.
 const RETRY_TIME_MAX: Duration = Duration::from_secs(10);
+
+/// The rows that `DROP TABLE ... WITH DATA` deletes in one transaction.
+const DELETED_ROWS: usize = 2_000;
 
 /// The things that sessions on one cluster share: the definitions of tables, and the memory for sorts and groups.
 #[derive(Clone, Debug)]
@@ -42,7 +46,12 @@ impl Default for Engine {
 impl Engine {
     /// One whose queries have so many bytes together.
     pub fn new(memory_bytes: usize) -> Self {
-        Self { catalogs: Arc::default(), memory: Memory::new(memory_bytes), page_rows: 4_000 }
+        Self::with_budget(Budget::new(memory_bytes))
+    }
+
+    /// The same with memory that may be a share of a larger budget.
+    pub fn with_budget(budget: Budget) -> Self {
+        Self { catalogs: Arc::default(), memory: Memory(budget), page_rows: 4_000 }
     }
 
     /// The same with pages of so many rows, so that tests of few rows meet their ends.
@@ -180,13 +189,9 @@ impl<S: Store> Session<S> {
                 "tables and indexes can be created, altered or dropped only outside of transactions",
             ),
             (Command::Define { definition, is_optional }, _) => {
-                let result = self
-                    .new_catalog()
-                    .await?
-                    .change(&self.link, (definition, *is_optional), statement)
-                    .await;
+                let result = self.define(statement, definition, *is_optional).await;
                 self.engine.catalogs().remove(&self.link.keyspace);
-                result.map(Rows::with_warnings)
+                Ok(Rows::default().with_warnings([statement.warnings.clone(), result?].concat()))
             }
             (Command::Show(listing), _) => Ok(self
                 .new_catalog()
@@ -197,6 +202,37 @@ impl<S: Store> Session<S> {
                 self.access(statement, access, parameters).await
             }
         }
+    }
+
+    /// Changes a table or index, and returns the warnings.
+    async fn define(
+        &mut self,
+        statement: &Statement,
+        definition: &Definition,
+        is_optional: bool,
+    ) -> Outcome<Vec<String>, S> {
+        let catalog: Arc<Catalog> = self.new_catalog().await?;
+        // The definition is deleted last, so that the statement can be repeated after a failure.
+        if let Definition::DropTable { name, has_data: true } = definition
+            && let Ok(table) = catalog.table(name)
+        {
+            catalog.prepare_deletion(&self.link, name, statement).await?;
+            self.delete_rows(table).await.map_err(|error| {
+                ErrorKind::Invalid.because(format!(
+                    "the table's indexes and some rows may be gone; run the statement again to finish: {error}"
+                ))
+            })?;
+        }
+        catalog.change(&self.link, (definition, is_optional), statement).await
+    }
+
+    /// Empties a table of any size, in as many transactions as that takes.
+    async fn delete_rows(&mut self, table: &Table) -> Outcome<(), S> {
+        let name: String = table.name.replace('"', "\"\"");
+        let statement = Statement::parse(&format!("DELETE FROM \"{name}\" LIMIT {DELETED_ROWS}"))?;
+        let Command::Access(access) = &statement.command else { unreachable!("it is a DELETE") };
+        while self.access(&statement, access, &[]).await?.changed_count() != Some(0) {}
+        Ok(())
     }
 
     /// Binds a statement and runs it: in the open transaction, or else as often as it takes.
@@ -271,6 +307,13 @@ impl<S: Store> Session<S> {
             if statement.reads_clock { self.link.timestamp().await? } else { Timestamp::default() };
         let context = Context { parameters, now, indexes: &indexes };
         let (query, write) = binder::bind(statement, access, table, &context).map_err(within)?;
+        let mut warnings: Vec<String> = Vec::new();
+        if statement.reads_clock {
+            warnings.extend(catalog.time_warning(&self.link, &query, now).await);
+        }
+        if let (Command::Explain { .. }, Some(table)) = (&statement.command, table) {
+            warnings.extend(catalog.index_warnings(table));
+        }
         let Engine { memory, page_rows, .. } = &self.engine;
         let executor = Executor {
             link: &self.link,
@@ -279,7 +322,7 @@ impl<S: Store> Session<S> {
             page_rows: *page_rows,
             is_autocommit: open.is_none(),
         };
-        match (&statement.command, write, open) {
+        let rows: Outcome<Rows<S>, S> = match (&statement.command, write, open) {
             (Command::Explain { is_analyzed, .. }, ..) => {
                 executor.explain(query, *is_analyzed, open).await
             }
@@ -294,6 +337,7 @@ impl<S: Store> Session<S> {
                 let (rows, version) = txn.finish(rows).await?;
                 Ok(rows.committed_at(version))
             }
-        }
+        };
+        Ok(rows?.with_warnings(warnings))
     }
 }

@@ -128,8 +128,17 @@ pub(crate) struct ColumnDefinition {
 pub(crate) enum Definition {
     CreateTable(Table),
     AddColumn(Name, ColumnDefinition),
-    DropTable(Name),
-    CreateIndex { name: Name, table: Name, columns: Vec<Name>, is_unique: bool },
+    /// With `has_data`, its rows and indexes are deleted too.
+    DropTable {
+        name: Name,
+        has_data: bool,
+    },
+    CreateIndex {
+        name: Name,
+        table: Name,
+        columns: Vec<Name>,
+        is_unique: bool,
+    },
     DropIndex(Name),
 }
 

@@ -3,7 +3,7 @@
 //! Clients of 0.3.0 skip a definition that they cannot parse. So a table is stored in their syntax whenever that can
 //! express it, and never otherwise, or they would read other values and ignore its constraints.
 
-use kv_types::index::{Column, ColumnType, Source, WORD_BYTES_MAX, json};
+use kv_types::index::{Column, ColumnType, Shape, Source, WORD_BYTES_MAX, json};
 use kv_types::level::FormatLevel;
 use kv_types::program::{Expr, Function, Input, Step};
 
@@ -197,6 +197,61 @@ impl Table {
 
     pub(crate) fn primary_key(&self) -> Option<&TableColumn> {
         self.columns[1..].iter().find(|column| column.is_key)
+    }
+
+    pub(crate) fn has_integer_key(&self) -> bool {
+        self.primary_key().is_some_and(|column| column.kind != ColumnType::Text)
+    }
+
+    /// The condition that the key, which is the input at `place`, is the prefix followed by an integer.
+    pub(crate) fn is_row_expr(&self, place: usize) -> Expr {
+        let start = Step::Constant((self.prefix.chars().count() as i64 + 1).into());
+        let prefix = Step::Constant(self.prefix.as_str().into());
+        let calls = [
+            (Function::Substr, 2),
+            (Function::ToInteger, 1),
+            (Function::Concat, 2),
+            (Function::Equal, 2),
+        ];
+        let operands = [Step::Input(place), prefix, Step::Input(place), start];
+        operands
+            .into_iter()
+            .chain(calls.map(|(function, count)| Step::Apply(function, count)))
+            .collect()
+    }
+
+    /// Returns whether a key can be a row of both tables.
+    pub(crate) fn overlaps(&self, other: &Self) -> bool {
+        let covers = |outer: &Self, inner: &Self| {
+            let Some(rest) = inner.prefix.strip_prefix(&outer.prefix) else { return false };
+            !outer.has_integer_key()
+                || rest.bytes().all(|byte| byte == b'-' || byte.is_ascii_digit())
+        };
+        self.source == other.source && (covers(self, other) || covers(other, self))
+    }
+
+    /// A warning if an index over the table's keys reads one of its numeric columns by other rules. Queries cannot
+    /// use it for that column, because their results would change.
+    pub fn index_warning(&self, name: &str, shape: &Shape) -> Option<String> {
+        if shape.prefix.bytes != self.prefix || Some(shape.source) != self.source {
+            return None;
+        }
+        let mut unused = shape.columns.iter().filter(|indexed| self.column_of(indexed).is_none());
+        unused.find_map(|indexed| {
+            let is_similar = |stored: &Column| {
+                stored.place == indexed.place && stored.kind.base() == indexed.kind.base()
+            };
+            let column: &TableColumn =
+                self.columns.iter().find(|it| !it.is_key && it.stored().is_some_and(is_similar))?;
+            Some(format!(
+                "table {} cannot use index {} for column {}, which has the type {}, not {}; use CREATE INDEX",
+                quoted(&self.name),
+                quoted(name),
+                quoted(&column.name),
+                column.kind.name(),
+                indexed.kind.name()
+            ))
+        })
     }
 
     /// The expression for the primary key, if the table has one and the key is among the inputs.

@@ -12,7 +12,7 @@ use kv_types::values::ErrorKind;
 use crate::Error;
 use crate::cluster::Cluster;
 use crate::record::Record;
-use crate::store::Round;
+use crate::store::{ImportOptions, Round};
 
 /// What happens to a collection that already exists.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -28,6 +28,17 @@ pub async fn import_atomically<S: Handle, E: From<Error<S::Error>>>(
     target: (&Cluster<S>, KeyspaceId),
     rows: impl Iterator<Item = Result<Vec<Record>, E>>,
     (numbers, existing): (Range<u64>, Existing),
+    note: impl FnMut(u64),
+) -> Result<u64, E> {
+    let options = ImportOptions::now(&target.0.store, target.1).await.map_err(Error::Store)?;
+    import_atomically_with(target, rows, (numbers, existing, options), note).await
+}
+
+/// [`import_atomically`] with options.
+pub async fn import_atomically_with<S: Handle, E: From<Error<S::Error>>>(
+    target: (&Cluster<S>, KeyspaceId),
+    rows: impl Iterator<Item = Result<Vec<Record>, E>>,
+    (numbers, existing, options): (Range<u64>, Existing, ImportOptions),
     mut note: impl FnMut(u64),
 ) -> Result<u64, E> {
     note(numbers.start);
@@ -45,7 +56,10 @@ pub async fn import_atomically<S: Handle, E: From<Error<S::Error>>>(
         batch.push(row);
         if record_count >= sizes.round_records || bytes >= sizes.round_bytes || count == numbers.end
         {
-            store(target, &batch, existing, |left_count| note(count - left_count as u64)).await?;
+            store(target, &batch, (existing, options), |left_count| {
+                note(count - left_count as u64)
+            })
+            .await?;
             (batch, record_count, bytes) = Default::default();
         }
     }
@@ -56,13 +70,13 @@ pub async fn import_atomically<S: Handle, E: From<Error<S::Error>>>(
 async fn store<S: Handle>(
     target: (&Cluster<S>, KeyspaceId),
     mut rows: &[Vec<Record>],
-    existing: Existing,
+    (existing, options): (Existing, ImportOptions),
     mut note: impl FnMut(usize),
 ) -> Result<(), Error<S::Error>> {
     let mut size: usize = rows.len();
     while let Some(first) = rows.iter().flatten().next() {
         let (part, rest) = rows.split_at(size.min(rows.len()));
-        let mut round = Round::default();
+        let mut round = Round::new(options);
         part.iter().flatten().for_each(|record| round.push(record.clone()));
         match round.commit(target, existing).await {
             Ok(()) => {

@@ -7,6 +7,7 @@ use kv_types::id::Timestamp;
 use kv_types::op::Key;
 use kv_types::planted;
 
+use crate::clocks::SourceTime;
 use crate::file::{EXTENSION, Entry, Files, Flaw, Header, Reader, Tally, time};
 use crate::record::Record;
 
@@ -57,11 +58,12 @@ impl Shelf {
 struct Layer {
     reader: Reader,
     entry: Entry,
+    time: SourceTime,
 }
 
 impl Layer {
-    fn new(mut reader: Reader) -> Result<Self, Flaw> {
-        Ok(Self { entry: reader.next()?, reader })
+    fn new(mut reader: Reader, header: &Header) -> Result<Self, Flaw> {
+        Ok(Self { entry: reader.next()?, reader, time: header.source_time() })
     }
 
     fn take(&mut self) -> Result<Entry, Flaw> {
@@ -96,7 +98,7 @@ impl Chain {
     /// Opens a backup, and those in its directory that it needs.
     pub fn open(files: &dyn Files, path: &Path) -> Result<Self, Flaw> {
         let (header, reader) = Reader::open(files, path)?;
-        let (mut layers, mut base) = (vec![Layer::new(reader)?], header.base);
+        let (mut layers, mut base) = (vec![Layer::new(reader, &header)?], header.base);
         let directory =
             path.parent().filter(|it| !it.as_os_str().is_empty()).unwrap_or_else(|| Path::new("."));
         let shelf = base.map(|_| Shelf::of(files, directory)).transpose()?.unwrap_or_default();
@@ -110,7 +112,7 @@ impl Chain {
                 );
                 return Err(Flaw::of(path, what));
             };
-            layers.push(Layer::new(Reader::open(files, earlier)?.1)?);
+            layers.push(Layer::new(Reader::open(files, earlier)?.1, found)?);
             base = found.base;
         }
         Ok(Self {
@@ -121,6 +123,15 @@ impl Chain {
             version: Timestamp(0),
             tally: Tally::default(),
         })
+    }
+
+    /// Takes the files that record no lag of cluster time to have this one.
+    #[must_use]
+    pub fn with_source_lag(mut self, lag_ms: u64) -> Self {
+        for layer in self.layers.iter_mut().filter(|layer| layer.time.lag_ms == 0) {
+            layer.time.lag_ms = lag_ms;
+        }
+        self
     }
 
     /// The number of files.
@@ -186,6 +197,7 @@ impl Chain {
                     [Some(self.key.bytes.clone()), value, kind, field, expires, field_expires];
                 let record =
                     Record::of(cells).map_err(|mistake| Flaw::of(&layer.reader.path, mistake))?;
+                let record = layer.time.convert(record);
                 return Ok(Some((
                     &self.key,
                     self.header.keep_create_revision(self.key.keyspace, self.version, record),

@@ -2,8 +2,8 @@
 //!
 //! ```text
 //!   8  "KVBACKUP"
-//!   4  version: 3 if users or indexes need level 3, 2 if there are indexes, feeds or users, else 1;
-//!      numbers are little endian
+//!   4  version: 4 if cluster time lagged, 3 if users or indexes need level 3, 2 if there are indexes,
+//!      feeds or users, else 1; numbers are little endian
 //! then blocks, of which the first holds the header, from version 2 on the second those, and each
 //! other one a list of entries:
 //!   4  length of the compressed content
@@ -38,6 +38,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
+use crate::clocks::SourceTime;
 use crate::moment;
 use crate::record::{Item, Record};
 
@@ -78,6 +79,8 @@ pub(crate) enum SchemaItem {
     Feed(KeyspaceId, Feed),
     /// Token expiry times and backup permissions. Since version 3.
     AccessExtras(Extras),
+    /// The milliseconds by which cluster time was behind the wall clocks. Since version 4.
+    Lag(u64),
 }
 
 impl SchemaItem {
@@ -86,6 +89,7 @@ impl SchemaItem {
         match self {
             Self::Index { shape, .. } if shape.level() >= FormatLevel::JSON_V2 => 3,
             Self::AccessExtras(_) => 3,
+            Self::Lag(_) => 4,
             Self::Index { .. } | Self::Access(_) | Self::Feed(..) => 2,
         }
     }
@@ -96,6 +100,17 @@ impl Header {
         self.schema.iter().find_map(|item| {
             if let SchemaItem::AccessExtras(extras) = item { Some(extras) } else { None }
         })
+    }
+
+    /// Its moment with the lag of cluster time then. Backups before release 0.5.0 do not record a lag.
+    pub fn source_time(&self) -> SourceTime {
+        let lag = |item: &SchemaItem| if let SchemaItem::Lag(ms) = item { Some(*ms) } else { None };
+        SourceTime { at: self.at, lag_ms: self.schema.iter().find_map(lag).unwrap_or(0) }
+    }
+
+    /// Its moment in wall time, as milliseconds since 1970.
+    pub fn wall_ms(&self) -> u64 {
+        self.at.millis().saturating_add(self.source_time().lag_ms)
     }
 
     /// The users and roles, if the cluster had any.
@@ -137,7 +152,7 @@ impl Header {
 
     /// The moment for people.
     pub fn time(&self) -> String {
-        time(self.at)
+        moment::shown(moment::of_millis(self.wall_ms()))
     }
 }
 
@@ -339,13 +354,12 @@ impl Reader {
         }
         match u32::from_le_bytes(reader.fill([0; 4])?) {
             1 => Ok((reader.read_block()?, reader)),
-            version @ (2 | 3) => {
+            version @ 2..=4 => {
                 let header: Header = reader.read_block()?;
                 let schema: Vec<SchemaItem> = reader.read_block()?;
-                // No checksum covers the version, and these two differ by one bit.
-                let needs_third: bool =
-                    magic == *CHANGES_MAGIC || schema.iter().any(|item| item.version() == 3);
-                if needs_third != (version == 3) {
+                // No checksum covers the version, and two of these differ by one bit.
+                let least: u32 = if magic == *CHANGES_MAGIC { 3 } else { 2 };
+                if version != schema.iter().map(SchemaItem::version).fold(least, u32::max) {
                     return Err(Flaw::of(path, "the format version at byte 8 is corrupt"));
                 }
                 Ok((Header { schema, ..header }, reader))

@@ -3,14 +3,18 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use kv_task::Handle;
+use kv_task::{Handle, StoreError as _, answer, join_all};
 use kv_types::id::{KeyspaceId, Timestamp};
 use kv_types::lease::{self, LeaseId};
 use kv_types::op::{Key, KeyRange, Row};
 use kv_types::planted;
+use kv_types::values::{ErrorKind, Head, KeyOp, Op};
 
 use crate::cluster::Cluster;
 use crate::continuous::PROGRESS_PREFIX;
+
+/// The marked keys that are read at a time.
+const READS_MAX: usize = 64;
 
 /// The keys that leases list in the `system` keyspace. A lease owns a key while the key has the returned version.
 pub async fn leased_keys<S: Handle>(
@@ -22,13 +26,39 @@ pub async fn leased_keys<S: Handle>(
         system.map(|system| KeyRange::prefix(lease::LEASED).within(system));
     let mut leased: BTreeMap<Key, Timestamp> = BTreeMap::new();
     while let Some(rows) = cluster.list(&mut rest, at, cluster.sizes.page_keys).await? {
-        for Row { key, found } in rows {
-            // Of several leases that have had a key, only the last one can own it.
-            let newest = lease::named_by(&key.bytes).map(|key| leased.entry(key).or_default());
-            newest.into_iter().for_each(|newest| *newest = found.version.max(*newest));
+        for part in rows.chunks(READS_MAX) {
+            let lookups = part.iter().map(|row| owned_version(cluster, row, at));
+            for owned in join_all(lookups.collect()).await {
+                let Some((key, version)) = owned? else { continue };
+                // Of several leases that have had a key, only the last one can own it.
+                let newest = leased.entry(key).or_default();
+                *newest = version.max(*newest);
+            }
         }
     }
     Ok(leased)
+}
+
+/// The key that a row of a lease names, and the version that it has if the lease owns it.
+async fn owned_version<S: Handle>(
+    cluster: &Cluster<S>,
+    row: &Row,
+    at: Timestamp,
+) -> Result<Option<(Key, Timestamp)>, S::Error> {
+    let Some(key) = lease::named_by(&row.key.bytes) else { return Ok(None) };
+    // Without a mark the versions must be equal, and the key need not be read.
+    let mut is_marked = Head::from_value(&row.found.value)?.bytes > 0;
+    planted!(BackupKeepsStickyKeys, is_marked = false);
+    if !is_marked {
+        return Ok(Some((key, row.found.version)));
+    }
+    let description = match cluster.run(&key, Op::Key(KeyOp::DescribeAttachment), Some(at)).await {
+        Ok(facts) => answer::description(&facts),
+        Err(error) if error.kind() == Some(ErrorKind::NoKeyspace) => None,
+        Err(error) => return Err(error),
+    };
+    let owned = description.filter(|description| description.is_owned_by(row.found.version));
+    Ok(owned.map(|description| (key, description.version)))
 }
 
 /// Returns whether a key of `kv.system` belongs to a lease, a lock, a running restore or the etcd ports. No backup

@@ -19,6 +19,7 @@
 
 mod atomic;
 mod chain;
+mod clocks;
 mod cluster;
 mod continuous;
 mod file;
@@ -39,8 +40,9 @@ mod tests;
 mod undelete;
 mod value;
 
-pub use atomic::{Existing, import_atomically};
+pub use atomic::{Existing, import_atomically, import_atomically_with};
 pub use chain::{Chain, Shelf};
+pub use clocks::{SourceTime, advance_time};
 pub use cluster::{Cluster, Sizes};
 pub use continuous::{ChangeFile, Replay, RestorePoint, Selection, standby_position};
 pub use file::{EXTENSION, Files, Flaw, Header, Space, Storage, Upload};
@@ -50,7 +52,7 @@ pub use load::{Fence, Load, operations, patiently};
 pub use permissions::PermissionChanges;
 pub use restore::{MissingIndex, Plan, Restore};
 pub use schedule::{Schedule, Scheduler};
-pub use store::import;
+pub use store::{ImportOptions, KEEP_PERSISTENT, import, import_with};
 pub use take::{Attempt, Backup};
 pub use undelete::{Undelete, Undeleted};
 pub use value::Value;

@@ -12,7 +12,7 @@ use kv_types::values::{KeyOp, Op};
 
 use crate::cluster::{output, side_by_side};
 use crate::record::{Item, Record};
-use crate::store::updates;
+use crate::store::{KEEP_PERSISTENT, updates};
 use crate::{Error, moment};
 
 /// The items, and their bytes, at which a transaction ends. Each item may cost a row of work.
@@ -50,6 +50,8 @@ struct Open {
     bytes: usize,
     /// False if some items are stored already.
     is_first: bool,
+    /// True if it must not get the default TTL of its keyspace.
+    is_persistent: bool,
 }
 
 /// Values on their way into strict keyspaces.
@@ -84,7 +86,21 @@ impl Load {
     /// Begins the value of a key that is not in the load yet. Without items the key is removed.
     pub fn begin(&mut self, key: Key, expires: Option<u64>) {
         self.seal();
-        self.open = Some(Open { key, expires, items: Vec::new(), bytes: 0, is_first: true });
+        self.open = Some(Open {
+            key,
+            expires,
+            items: Vec::new(),
+            bytes: 0,
+            is_first: true,
+            is_persistent: false,
+        });
+    }
+
+    /// Keeps the last key from getting the default TTL of its keyspace.
+    pub fn skip_default_ttl(&mut self) {
+        if let Some(open) = &mut self.open {
+            open.is_persistent = open.expires.is_none();
+        }
     }
 
     /// Adds an item to the last key. Returns true if the load should be stored before the next one.
@@ -109,7 +125,9 @@ impl Load {
 
     /// Turns the items of the last key into writes.
     fn seal(&mut self) {
-        let Some(Open { key, expires, items, is_first, .. }) = &mut self.open else { return };
+        let Some(Open { key, expires, items, is_first, is_persistent, .. }) = &mut self.open else {
+            return;
+        };
         let (mut items, is_first) = (mem::take(items), mem::take(is_first));
         items.sort_by(|one, other| match (one, other) {
             (Item::Member(one), Item::Member(other))
@@ -120,7 +138,7 @@ impl Load {
         let mut all: Vec<Part> = match (&items[..], &expires) {
             ([], _) if !is_first => return,
             ([], _) => whole(TxnOp::Delete { key: key.clone() }, 0),
-            ([Item::String(value)], None) => whole(
+            ([Item::String(value)], None) if !*is_persistent => whole(
                 TxnOp::Put { key: key.clone(), value: Value::String(value.clone()) },
                 value.len(),
             ),
@@ -128,6 +146,7 @@ impl Load {
                 let mut all = parts(items, *expires);
                 if is_first {
                     all[0].0.insert(0, Op::Key(KeyOp::Delete));
+                    all[0].0.extend(KEEP_PERSISTENT.into_iter().filter(|_| *is_persistent));
                 }
                 all.into_iter()
                     .map(|(ops, size)| Part { op: TxnOp::Run { key: key.clone(), ops }, size })

@@ -66,6 +66,16 @@ impl Item {
 }
 
 impl Record {
+    pub(crate) fn has_key_expired(&self, now_ms: u64) -> bool {
+        self.expires.is_some_and(|end| moment::millis(end) <= now_ms)
+    }
+
+    /// Returns whether its key or its field has expired at a time, in milliseconds since 1970.
+    pub fn has_expired(&self, now_ms: u64) -> bool {
+        let has_field_expired = matches!(self.item, Item::Field { expires: Some(end), .. } if moment::millis(end) <= now_ms);
+        has_field_expired || self.has_key_expired(now_ms)
+    }
+
     /// The record that the cells describe, or their mistake.
     pub fn of(
         [key, value, kind, mut field, expires, mut field_expires]: Cells,

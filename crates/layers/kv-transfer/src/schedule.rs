@@ -80,7 +80,8 @@ enum Job {
 struct State {
     /// The fencing token while this node is the runner.
     token: Option<Timestamp>,
-    newest: Option<Timestamp>,
+    /// The wall time of the newest restore point.
+    newest_ms: Option<u64>,
     progress_keys: Option<u64>,
     /// For each [`Job`], the number of failures in a row, and the last one.
     failures: [(u32, Option<String>); 3],
@@ -118,7 +119,7 @@ impl<S: Handle> Scheduler<S> {
             self.schedule.continuous.unwrap_or(self.schedule.every).as_millis() as u64;
         if state.token.is_some() {
             (status.is_runner, status.progress_keys) = (true, state.progress_keys);
-            status.newest_ms = state.newest.map(Timestamp::millis);
+            status.newest_ms = state.newest_ms;
             status.error = state.failures.iter().find_map(|(_, error)| error.clone());
         }
         status
@@ -238,16 +239,16 @@ impl<S: Handle> Scheduler<S> {
         }
     }
 
-    fn reach(&self, at: Timestamp) {
-        let newest: &mut Option<Timestamp> = &mut self.state().newest;
-        *newest = Some(at).max(*newest);
+    fn reach(&self, wall_ms: u64) {
+        let newest_ms = &mut self.state().newest_ms;
+        *newest_ms = Some(wall_ms).max(*newest_ms);
     }
 
     /// Returns the time until the next check.
     async fn back_up_if_due(&self) -> Result<Duration, Error<S::Error>> {
         let (id, shelf) = self.shelf().await?;
         if let Some((_, newest)) = shelf.backups.iter().rfind(|(_, header)| header.base.is_none()) {
-            self.reach(newest.at);
+            self.reach(newest.wall_ms());
             let now: Timestamp = catalog::timestamp(&self.cluster.store).await?;
             let pause: Duration = self.schedule.every.saturating_sub(Duration::from_millis(
                 now.millis().saturating_sub(newest.at.millis()),
@@ -279,9 +280,10 @@ impl<S: Handle> Scheduler<S> {
             (self.schedule.directory.join(attempt.header.file_name()), attempt.header.at);
         let mut upload: Box<dyn Upload> = self.storage.create(&path).map_err(Error::Output)?;
         let on_listed = |count: u64| *self.state().progress_keys.get_or_insert(0) += count;
+        let wall_ms = attempt.header.wall_ms();
         let [key_count, ..] = attempt.save(&mut upload, on_listed).await?;
         self.publish(upload, &path, || Chain::open(&*self.storage, &path)?.verify())?;
-        self.reach(at);
+        self.reach(wall_ms);
         (self.log)(Ok(&format!("backed up {key_count} keys to {}", path.display())));
         Ok(at)
     }
@@ -338,7 +340,7 @@ impl<S: Handle> Scheduler<S> {
         let mut candidates = before.into_iter().chain(&run).rev().take(2);
         let header: Header =
             candidates.find_map(|file| file.verify(&*self.storage, id).ok()).unwrap_or(base);
-        self.reach(header.at);
+        self.reach(header.wall_ms());
         Ok(Some(header))
     }
 
@@ -361,7 +363,13 @@ impl<S: Handle> Scheduler<S> {
 
     async fn save_changes_since(&self, previous: &Header) -> Result<Header, Error<S::Error>> {
         enable_feeds(&self.cluster.store).await?;
-        let clock_ms: u64 = crate::moment::millis((self.schedule.clock)());
+        let time = catalog::time(&self.cluster.store).await?;
+        // This node's own clock may be the one that is wrong.
+        let clock_ms: u64 = if time.is_agreed {
+            time.wall_ms
+        } else {
+            crate::moment::millis((self.schedule.clock)())
+        };
         let header =
             Header { base: Some(previous.at), ..describe(&self.cluster, previous.cluster).await? };
         let lag_ms: u64 = Some(clock_ms.saturating_sub(header.at.millis()))
@@ -371,7 +379,7 @@ impl<S: Handle> Scheduler<S> {
         let mut upload: Box<dyn Upload> = self.storage.create(&file.path).map_err(Error::Output)?;
         capture(&self.cluster, [previous, &header], &mut upload).await?;
         self.publish(upload, &file.path, || file.verify(&*self.storage, header.cluster).map(drop))?;
-        self.reach(header.at);
+        self.reach(header.at.millis() + lag_ms);
         Ok(header)
     }
 }

@@ -7,7 +7,7 @@ use std::time::SystemTime;
 
 use bytes::Bytes;
 use kv_router::{Call, TxnOp};
-use kv_task::Handle;
+use kv_task::{Handle, catalog};
 use kv_types::id::KeyspaceId;
 use kv_types::op::{Key, Value};
 use kv_types::planted;
@@ -27,19 +27,54 @@ const WRITERS_MAX: usize = 32;
 /// The same for the plain strings of an eventual keyspace, which takes no batches.
 const PUTS_MAX: usize = 128;
 
+/// How an import treats TTLs.
+#[derive(Clone, Copy, Debug, Default)]
+#[non_exhaustive]
+pub struct ImportOptions {
+    /// Records that have expired at this time are skipped. Writing one would delete the key or field that is there.
+    pub now_ms: u64,
+    /// True if a key without an expiry gets none, even if its keyspace has a default TTL.
+    pub skips_default_ttl: bool,
+}
+
+impl ImportOptions {
+    /// The defaults for an import that begins now. An eventual keyspace must stay writable without the meta group.
+    pub async fn now<S: Handle>(store: &S, keyspace: KeyspaceId) -> Result<Self, S::Error> {
+        let now_ms = if keyspace.is_eventual() {
+            kv_types::oracle::millis(store.unix_time())
+        } else {
+            // The cluster's time decides, so that a fast clock on this machine cannot drop live keys.
+            catalog::timestamp(store).await?.millis()
+        };
+        Ok(Self { now_ms, skips_default_ttl: false })
+    }
+}
+
 /// Stores the records with these `numbers`, and returns the number of all records.
 ///
 /// `note` is told each number from which an interrupted import can go on. NB: it must go on with the same sizes.
 /// A shorter round could meet a key to which the rest of the interrupted one has given another type.
 pub async fn import<S: Handle, E: From<Error<S::Error>>>(
-    (cluster, keyspace): (&Cluster<S>, KeyspaceId),
+    target: (&Cluster<S>, KeyspaceId),
     records: impl Iterator<Item = Result<Record, E>>,
     numbers: Range<u64>,
+    note: impl FnMut(u64),
+) -> Result<u64, E> {
+    let options = ImportOptions::now(&target.0.store, target.1).await.map_err(Error::Store)?;
+    import_with(target, records, (numbers, options), note).await
+}
+
+/// [`import`] with options.
+pub async fn import_with<S: Handle, E: From<Error<S::Error>>>(
+    (cluster, keyspace): (&Cluster<S>, KeyspaceId),
+    records: impl Iterator<Item = Result<Record, E>>,
+    (numbers, options): (Range<u64>, ImportOptions),
     mut note: impl FnMut(u64),
 ) -> Result<u64, E> {
     // The bookmark of an earlier run must go before a list is begun anew.
     note(numbers.start);
-    let (mut round, mut count): (Round, u64) = Default::default();
+    let mut round = Round::new(options);
+    let mut count: u64 = 0;
     for record in records {
         let (record, is_wanted) = (record?, numbers.contains(&count));
         count += 1;
@@ -64,12 +99,20 @@ pub(crate) struct Round {
     keys: BTreeMap<Bytes, Vec<Record>>,
     count: usize,
     bytes: usize,
+    options: ImportOptions,
 }
 
 impl Round {
+    pub(crate) fn new(options: ImportOptions) -> Self {
+        Self { options, ..Self::default() }
+    }
+
     pub(crate) fn push(&mut self, record: Record) {
         (self.count, self.bytes) = (self.count + 1, self.bytes + record.size());
-        self.keys.entry(record.key.clone()).or_default().push(record);
+        // It still counts, so that a resumed import has the same rounds.
+        if self.options.now_ms == 0 || !record.has_expired(self.options.now_ms) {
+            self.keys.entry(record.key.clone()).or_default().push(record);
+        }
     }
 
     pub(crate) fn is_full(&self, sizes: Sizes) -> bool {
@@ -84,9 +127,11 @@ impl Round {
         keyspace: KeyspaceId,
     ) -> Result<u64, Error<S::Error>> {
         let count = self.count as u64;
-        let (plain, typed) = mem::take(self).into_writes(keyspace);
+        let options = self.options;
+        let (plain, typed) = mem::replace(self, Self::new(options)).into_writes(keyspace);
         put_all(cluster, keyspace, plain).await?;
-        side_by_side(typed, WRITERS_MAX, |(key, records)| write(cluster, key, records)).await?;
+        side_by_side(typed, WRITERS_MAX, |(key, records)| write(cluster, key, records, options))
+            .await?;
         Ok(count)
     }
 
@@ -96,6 +141,7 @@ impl Round {
         (cluster, keyspace): (&Cluster<S>, KeyspaceId),
         existing: Existing,
     ) -> Result<(), S::Error> {
+        let options = self.options;
         let (plain, typed) = self.into_writes(keyspace);
         if typed.is_empty() {
             return put_all(cluster, keyspace, plain).await;
@@ -104,7 +150,9 @@ impl Round {
         let update = |(key, records): (Key, Vec<Record>)| {
             let delete: Option<Op> =
                 (existing == Existing::Replace).then_some(Op::Key(KeyOp::Delete));
-            let ops = delete.into_iter().chain(records.chunk_by(go_together).flat_map(updates));
+            let updates =
+                records.chunk_by(go_together).flat_map(|part| updates_with(part, options));
+            let ops = delete.into_iter().chain(updates);
             TxnOp::Run { key, ops: ops.collect() }
         };
         let ops: Vec<TxnOp> =
@@ -118,7 +166,9 @@ impl Round {
         for (bytes, records) in self.keys {
             let (key, records) = (Key { keyspace, bytes }, lasting(records, keyspace));
             match &records[..] {
-                [Record { item: Item::String(value), expires: None, .. }] => {
+                [Record { item: Item::String(value), expires: None, .. }]
+                    if !self.options.skips_default_ttl =>
+                {
                     plain.push((key, value.clone()))
                 }
                 _ => typed.push((key, records)),
@@ -157,6 +207,9 @@ async fn put_all<S: Handle>(
         let put = |(key, value)| async move { cluster.update(&key, vec![set(value, None)]).await };
         return side_by_side(strings, PUTS_MAX, put).await;
     }
+    if strings.is_empty() {
+        return Ok(());
+    }
     let put = |(key, value)| TxnWrite { key, value: Some(Value::String(value)) };
     let writes: Vec<TxnWrite> = strings.into_iter().map(put).collect();
     cluster.store.call(Call::WriteBatch { age: cluster.store.age(), writes }).await.map(drop)
@@ -166,10 +219,11 @@ async fn write<S: Handle>(
     cluster: &Cluster<S>,
     key: Key,
     records: Vec<Record>,
+    options: ImportOptions,
 ) -> Result<(), Error<S::Error>> {
     for run in records.chunk_by(go_together) {
         for part in run.chunks(cluster.sizes.write_elements) {
-            let result = cluster.update(&key, updates(part)).await;
+            let result = cluster.update(&key, updates_with(part, options)).await;
             result.map_err(|error| Error::Key(key.bytes.clone(), error))?;
         }
     }
@@ -183,6 +237,18 @@ fn expiry(end: SystemTime) -> Expiry {
 fn set(value: Bytes, expires: Option<SystemTime>) -> Op {
     let lifetime: Lifetime = expires.map(expiry).map_or(Lifetime::Default, Lifetime::Until);
     Op::String(StringOp::Set(value, Only::Always, lifetime))
+}
+
+/// The operations that keep a new value from getting the default TTL. The last operation of a step has a result, for
+/// which `Persist` would first have the default applied, and change feeds would report its removal.
+pub const KEEP_PERSISTENT: [Op; 2] = [Op::Key(KeyOp::Persist), Op::Key(KeyOp::Kind)];
+
+fn updates_with(part: &[Record], options: ImportOptions) -> Vec<Op> {
+    let mut updates = updates(part);
+    if options.skips_default_ttl && part[0].expires.is_none() {
+        updates.extend(KEEP_PERSISTENT);
+    }
+    updates
 }
 
 /// The updates for records that go together, of which there is at least one.

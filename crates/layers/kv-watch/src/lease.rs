@@ -4,13 +4,19 @@
 //! gone. Attaching writes a key and a row of the lease in one transaction, so both have one version; any later write of
 //! the key takes it from the lease. The end of a lease is one transaction, which removes the lease and all keys that
 //! still have the versions of their rows. Attaching and ending both lock the lease, so no key slips in between.
+//!
+//! A key can also be *marked* with the timestamp of its attachment, which then counts in place of its version. A sticky
+//! mark lasts through updates. A plain one lasts only while expired fields are removed, which changes the version of a
+//! hash without any write. Replacing a key removes its mark, so a lease never deletes a value that is not its own.
 
 use std::time::Duration;
 
 use bytes::Bytes;
 use kv_router::{Answer, Call, TxnHandle, TxnOp};
+use kv_task::answer::Description;
 use kv_task::{Attempts, Store, StoreError as _, answer, catalog, join_all, mismatch, transact};
 use kv_types::access::UserId;
+use kv_types::cluster_time::ClusterTime;
 use kv_types::feed::Feed;
 use kv_types::id::{KeyspaceId, Timestamp};
 use kv_types::keyspace::KeyspaceChange;
@@ -53,7 +59,7 @@ pub struct Leases<S> {
 pub struct LeaseInfo {
     /// The time for which it lasts after each renewal.
     pub lifetime: Duration,
-    /// The rest of that, by the clock of the cluster.
+    /// The rest of that. An outage of the whole cluster does not count.
     pub left: Duration,
     /// The keys that it owns, without its places at locks.
     pub keys: Vec<Key>,
@@ -117,6 +123,17 @@ pub fn ttl_of(value: &[u8]) -> Duration {
 /// The remaining TTL, in cluster time, of a lease that was last renewed at `version`.
 pub fn time_left(version: Timestamp, ttl: Duration, now: Timestamp) -> Duration {
     ttl.saturating_sub(Duration::from_millis(now.millis().saturating_sub(version.millis())))
+}
+
+/// The same without the time that cluster time has skipped or caught up. A step may be wrong, and the holder had no
+/// chance to renew during an outage.
+pub fn running_time_left(
+    version: Timestamp,
+    ttl: Duration,
+    now: Timestamp,
+    time: &ClusterTime,
+) -> Duration {
+    ttl.saturating_sub(time.elapsed(version, now))
 }
 
 /// The lease that is stored at exactly this key of `kv.system`.
@@ -234,9 +251,10 @@ impl<S: Store + 'static> Leases<S> {
                 Attachment::Owned(key) => Some(key),
                 Attachment::Detached | Attachment::Dropped(_) => None,
             });
+        let time: ClusterTime = catalog::time(&self.store).await?;
         Ok(LeaseInfo {
             lifetime: ttl_of(&value),
-            left: time_left(version, ttl_of(&value), at),
+            left: running_time_left(version, ttl_of(&value), at, &time),
             keys: keys.filter(|key| key.keyspace != self.system).collect(),
         })
     }
@@ -274,13 +292,70 @@ impl<S: Store + 'static> Leases<S> {
         self.step(txn, TxnOp::Put { key: row, value: Value::string("") }).await.map(drop)
     }
 
-    /// Sets a key that ends with a lease, and returns its version.
+    /// Completes [`Leases::attach`], after the last write of the key in `txn`. The key is then attached even if those
+    /// writes change nothing. A plain put needs this only if it is to be sticky.
+    pub async fn mark(
+        &self,
+        txn: TxnHandle,
+        id: LeaseId,
+        key: &Key,
+        is_sticky: bool,
+    ) -> Result<(), S::Error> {
+        let Some(description) = self.describe_locked(txn, key).await? else { return Ok(()) };
+        if description.supports_marks {
+            let ops = vec![Op::Key(KeyOp::Attach { is_sticky })];
+            self.output(Call::Txn { txn, op: TxnOp::Run { key: key.clone(), ops } }).await?;
+            let row =
+                TxnOp::Put { key: self.own(id.row(key)), value: Value::string(lease::MARKED) };
+            self.step(txn, row).await?;
+        } else if is_sticky {
+            let text = "a sticky lease requires format version 4; run 'kv cluster upgrade'";
+            return Err(ErrorKind::Invalid.because(text).into());
+        }
+        Ok(())
+    }
+
+    /// Locks a key against all others, and describes it if it exists.
+    async fn describe_locked(
+        &self,
+        txn: TxnHandle,
+        key: &Key,
+    ) -> Result<Option<Description>, S::Error> {
+        let ops = vec![Op::Key(KeyOp::Claim), Op::Key(KeyOp::DescribeAttachment)];
+        let op = TxnOp::Run { key: key.clone(), ops };
+        Ok(answer::description(&self.output(Call::Txn { txn, op }).await?))
+    }
+
+    /// Sets a key that ends with a lease, unless it is written again before. Returns its version.
     pub async fn put(&self, id: LeaseId, key: Key, value: Bytes) -> Result<Timestamp, S::Error> {
-        let (key, value): (&Key, &Bytes) = (&key, &value);
+        self.put_attached(id, &key, &value, false).await
+    }
+
+    /// Sets a key that ends with a lease, unless it is replaced before. Returns its version.
+    pub async fn put_sticky(
+        &self,
+        id: LeaseId,
+        key: Key,
+        value: Bytes,
+    ) -> Result<Timestamp, S::Error> {
+        self.put_attached(id, &key, &value, true).await
+    }
+
+    async fn put_attached(
+        &self,
+        id: LeaseId,
+        key: &Key,
+        value: &Bytes,
+        is_sticky: bool,
+    ) -> Result<Timestamp, S::Error> {
         let attempt = |txn: TxnHandle| async move {
             self.attach(txn, id, key).await?;
             self.step(txn, TxnOp::Put { key: key.clone(), value: Value::String(value.clone()) })
-                .await
+                .await?;
+            if is_sticky {
+                self.mark(txn, id, key, true).await?;
+            }
+            Ok(())
         };
         Ok(self.transact(attempt).await?.1.unwrap_or_default())
     }
@@ -336,10 +411,7 @@ impl<S: Store + 'static> Leases<S> {
         state: Attachment,
     ) -> Result<(), S::Error> {
         if let Attachment::Owned(key) = state {
-            let ops: Vec<Op> = vec![Op::Key(KeyOp::Claim), Op::Key(KeyOp::Describe)];
-            let op = TxnOp::Run { key: key.clone(), ops };
-            let mut is_still_owned: bool =
-                is_owned(&row, &self.output(Call::Txn { txn, op }).await?);
+            let mut is_still_owned: bool = is_owned(&row, self.describe_locked(txn, &key).await?);
             planted!(LeaseEndSkipsRecheck, is_still_owned = true);
             if is_still_owned {
                 self.step(txn, TxnOp::Delete { key }).await?;
@@ -362,11 +434,13 @@ impl<S: Store + 'static> Leases<S> {
                 let Some(key) = lease::named_by(&row.key.bytes) else { return Ok(None) };
                 let describe = Call::Run {
                     key: key.clone(),
-                    op: Op::Key(KeyOp::Describe).into(),
+                    op: Op::Key(KeyOp::DescribeAttachment).into(),
                     at: Some(at),
                 };
                 let state: Attachment = match self.output(describe).await {
-                    Ok(facts) if is_owned(&row, &facts) => Attachment::Owned(key),
+                    Ok(facts) if is_owned(&row, answer::description(&facts)) => {
+                        Attachment::Owned(key)
+                    }
                     Ok(_) => Attachment::Detached,
                     Err(error) => match error.kind() {
                         Some(ErrorKind::NoKeyspace) => {
@@ -428,9 +502,8 @@ impl<S: Store + 'static> Leases<S> {
     }
 }
 
-/// Returns whether the key with this description has the version of its row.
-fn is_owned(row: &Row, facts: &Output) -> bool {
-    let version = answer::description(facts).map(|key| key.version);
-    planted!(ReaperIgnoresVersion, return version.is_some());
-    version == Some(row.found.version)
+/// Returns whether the lease of a row owns the key with this description.
+fn is_owned(row: &Row, key: Option<Description>) -> bool {
+    planted!(ReaperIgnoresVersion, return key.is_some());
+    key.is_some_and(|key| key.is_owned_by(row.found.version))
 }

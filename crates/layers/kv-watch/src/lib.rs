@@ -21,11 +21,13 @@ use std::time::Duration;
 
 pub use cursor::{Cursor, ScopedCursor};
 pub use kv_task::catalog::schema;
-pub use lease::{LEASE_KEYS_MAX, LEASED_KEY_BYTES_MAX, LeaseInfo, Leases, time_left, ttl_of};
+pub use lease::{
+    LEASE_KEYS_MAX, LEASED_KEY_BYTES_MAX, LeaseInfo, Leases, running_time_left, time_left, ttl_of,
+};
 pub use listing::{LeaseSummary, LockSummary};
 pub use lock::Place;
 pub use recent::Recent;
-pub use watch::{Commit, Event, Start, Subject, Watch};
+pub use watch::{Commit, Event, Start, Subject, Watch, deferred_value};
 
 use kv_router::Call;
 use kv_task::{Store, answer};

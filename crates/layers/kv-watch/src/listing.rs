@@ -8,7 +8,7 @@ use kv_types::id::{KeyspaceId, Timestamp};
 use kv_types::lease::{self, LeaseId};
 use kv_types::op::{KeyRange, PageLimit, Row, Value};
 
-use crate::lease::{Leases, lease_of, time_left, ttl_of};
+use crate::lease::{Leases, lease_of, running_time_left, ttl_of};
 use crate::lock::Place;
 
 /// An entry of [`Leases::list`].
@@ -19,7 +19,7 @@ pub struct LeaseSummary {
     pub id: LeaseId,
     /// Its TTL, which restarts at each renewal.
     pub lifetime: Duration,
-    /// The remaining TTL in cluster time.
+    /// The remaining TTL. An outage of the whole cluster does not count.
     pub left: Duration,
 }
 
@@ -37,10 +37,15 @@ impl<S: Store + 'static> Leases<S> {
     /// The leases of all users. Requires read access to `kv.system`.
     pub async fn list(&self) -> Result<Vec<LeaseSummary>, S::Error> {
         let at: Timestamp = catalog::timestamp(&self.store).await?;
+        let time = catalog::time(&self.store).await?;
         let summarize = |Row { key, found }: Row| {
             let Value::String(value) = found.value;
             let (id, lifetime): (LeaseId, Duration) = (lease_of(&key.bytes)?, ttl_of(&value));
-            Some(LeaseSummary { id, lifetime, left: time_left(found.version, lifetime, at) })
+            Some(LeaseSummary {
+                id,
+                lifetime,
+                left: running_time_left(found.version, lifetime, at, &time),
+            })
         };
         Ok(self
             .scan_all_shards(lease::LEASES, at)

@@ -1,6 +1,6 @@
 //! Expires the leases that nobody renews.
 //!
-//! Cluster time runs fast while it catches up after an outage, so it cannot be the only judge. The reaper also waits
+//! Cluster time skips an outage or runs fast after it, so it cannot be the only judge. The reaper also waits
 //! out the TTL on its own monotonic clock, counted from when it first saw the lease's current version. That is later
 //! than the holder sent the renewal, so the holder always gives up first. The reaper then ends only that version,
 //! which also makes it safe to run several reapers.
@@ -18,6 +18,7 @@ use std::time::Duration;
 
 use kv_task::{Store, StoreError as _, catalog, race};
 use kv_types::access::UserId;
+use kv_types::cluster_time::ClusterTime;
 use kv_types::feed::Change;
 use kv_types::id::{KeyspaceId, Timestamp};
 use kv_types::lease::{self, LeaseId};
@@ -26,7 +27,7 @@ use kv_types::time::Instant;
 
 use crate::PAUSE;
 use crate::dropped::Tombstone;
-use crate::lease::{Ending, Leases, lease_of, time_left, ttl_of};
+use crate::lease::{Ending, Leases, lease_of, running_time_left, time_left, ttl_of};
 use crate::watch::{Event, Start, Subject, Watch};
 
 /// The most expiries in flight: a quarter of the requests that a connection may have open.
@@ -82,7 +83,7 @@ impl Schedule {
         version: Timestamp,
         change: &Change,
         now: Instant,
-        snapshot_at: Option<Timestamp>,
+        snapshot_at: Option<(Timestamp, &ClusterTime)>,
     ) {
         if let Some(tombstone) = Tombstone::parse(&change.key) {
             match change.kind {
@@ -100,7 +101,9 @@ impl Schedule {
         }
         let ttl: Duration = ttl_of(change.value.as_deref().unwrap_or_default());
         let mut wait: Duration = match snapshot_at {
-            Some(at) => ttl.min(time_left(version, ttl, at) + TAKEOVER_WAIT_MAX),
+            Some((at, time)) => {
+                ttl.min(running_time_left(version, ttl, at, time) + TAKEOVER_WAIT_MAX)
+            }
             None => ttl,
         };
         planted!(ReaperTrustsClusterTime, wait = wait * 2 / 3);
@@ -201,6 +204,7 @@ impl<S: Store + 'static> Leases<S> {
         is_removed: &impl Fn(UserId) -> bool,
     ) -> Result<Infallible, S::Error> {
         let began: Timestamp = catalog::timestamp(&self.store).await?;
+        let time: ClusterTime = catalog::time(&self.store).await?;
         let subject = Subject::prefix(lease::LEASES);
         let mut watch: Watch<S> =
             Watch::begin(self.store.clone(), self.system, subject, Start::Snapshot).await?;
@@ -217,7 +221,7 @@ impl<S: Store + 'static> Leases<S> {
             match event {
                 Event::Snapshot(keys) => {
                     for (version, change) in &keys {
-                        schedule.observe(*version, change, now, Some(began));
+                        schedule.observe(*version, change, now, Some((began, &time)));
                     }
                 }
                 Event::Commit(commit, _) => {
@@ -285,7 +289,12 @@ mod tests {
             let mut schedule = Schedule::default();
             for now in [Instant::ZERO, Instant::ZERO + TICK] {
                 let snapshot_at = Timestamp::at_millis(age_s * 1_000);
-                schedule.observe(Timestamp(1), &change, now, Some(snapshot_at));
+                schedule.observe(
+                    Timestamp(1),
+                    &change,
+                    now,
+                    Some((snapshot_at, &ClusterTime::default())),
+                );
             }
             let due: Instant = Instant::ZERO + Duration::from_secs(expected_s);
             assert_eq!(schedule.queue, BTreeSet::from([(due, id)]));

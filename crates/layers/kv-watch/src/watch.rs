@@ -7,7 +7,7 @@
 //! A shard is asked only while the watch has no whole commit of it, and only while the watch is polled. So a slow
 //! reader holds a page and a commit of each shard, and costs the nodes nothing.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt;
 use std::future::poll_fn;
 use std::pin::Pin;
@@ -134,6 +134,10 @@ pub struct Watch<S: Store> {
     /// None if the watch began without asking a node.
     scope: Option<Scope>,
     wants_values: bool,
+    /// The most bytes of values that it keeps for one shard.
+    lane_bytes_max: usize,
+    /// The changes whose values it has dropped for that.
+    deferred: BTreeSet<(Timestamp, Bytes)>,
     lanes: Vec<Lane<S>>,
     /// The part of the snapshot that is not given out.
     unlisted: Option<KeyRange>,
@@ -213,6 +217,8 @@ impl<S: Store + 'static> Watch<S> {
             range,
             scope: None,
             wants_values: true,
+            lane_bytes_max: usize::MAX,
+            deferred: BTreeSet::new(),
             lanes: shards.map(lane).collect(),
             unlisted: None,
             mark: version,
@@ -233,6 +239,20 @@ impl<S: Store + 'static> Watch<S> {
     #[must_use]
     pub fn without_values(self) -> Self {
         Self { wants_values: false, ..self }
+    }
+
+    /// Keeps about so many bytes of values at most, however large a commit is. Further changes come without their
+    /// values, which [`Watch::take_deferred`] tells and [`deferred_value`] fetches one by one.
+    #[must_use]
+    pub fn with_value_budget(self, bytes_max: usize) -> Self {
+        Self { lane_bytes_max: bytes_max / self.lanes.len().max(1), ..self }
+    }
+
+    /// The keys of a commit whose values were left out.
+    pub fn take_deferred(&mut self, version: Timestamp) -> BTreeSet<Bytes> {
+        let later = self.deferred.split_off(&(version.after(1), Bytes::new()));
+        let due = std::mem::replace(&mut self.deferred, later);
+        due.into_iter().filter(|(at, _)| *at == version).map(|(_, key)| key).collect()
     }
 
     /// Has the following marks come within `time`, if that is sooner than usual.
@@ -336,7 +356,11 @@ impl<S: Store + 'static> Watch<S> {
                 let is_new = |(at, change): &(Timestamp, Change)| {
                     (*at, &change.key) >= (position.at, &position.key)
                 };
+                let known_count = changes.len();
                 changes.extend(page.changes.into_iter().filter(is_new));
+                if self.lane_bytes_max < usize::MAX {
+                    defer_values(changes, known_count, self.lane_bytes_max, &mut self.deferred);
+                }
                 *position = page.next.max(position.clone());
                 self.target = changes.back().map_or(self.target, |(at, _)| self.target.max(*at));
                 has_any = true;
@@ -365,6 +389,43 @@ impl<S: Store + 'static> Watch<S> {
             Commit { version, changes }
         }));
     }
+}
+
+/// Drops the values of a shard's newest changes, from `first` on, that do not fit into its part of the budget.
+fn defer_values(
+    changes: &mut VecDeque<(Timestamp, Change)>,
+    first: usize,
+    bytes_max: usize,
+    deferred: &mut BTreeSet<(Timestamp, Bytes)>,
+) {
+    let size = |change: &Change| change.value.as_ref().map_or(0, Bytes::len);
+    let mut bytes: usize = changes.range(..first).map(|(_, change)| size(change)).sum();
+    for (at, change) in changes.range_mut(first..) {
+        if bytes + size(change) <= bytes_max {
+            bytes += size(change);
+        } else if change.value.take().is_some() {
+            // The key may be a slice of the page that holds the value.
+            change.key = Bytes::copy_from_slice(&change.key);
+            deferred.insert((*at, change.key.clone()));
+        }
+    }
+}
+
+/// The value that a commit has left in a key, from the feed. It is there for as long as the change is.
+///
+/// # Errors
+/// Those of the store. *Nothing was changed.*
+pub async fn deferred_value<S: Store>(
+    store: &S,
+    key: &Key,
+    version: Timestamp,
+) -> Result<Option<Bytes>, S::Error> {
+    let (range, _) = Subject::Key(key.bytes.clone()).place(key.keyspace, 1);
+    let from = Position { at: version, key: key.bytes.clone() };
+    let question = Question { range, from, until: Some(version), wants_values: true };
+    let shard = ring::shard_of(key, shard_count(store).await?);
+    let page = answer::changes(store.call(Call::Changes(shard, question.into())).await?);
+    Ok(page.changes.into_iter().find(|(at, _)| *at == version).and_then(|(_, change)| change.value))
 }
 
 /// The number of shards of the cluster.

@@ -89,6 +89,8 @@ pub(super) fn run(
     }
     if args.promote {
         plan(session, args, &point.header)?;
+        // Before the follower is stopped, which a refusal would leave stopped.
+        client.wait(pass_source_time(session, args, &point.header))?;
         // The follower may record progress between this run's read and its write.
         while let Err(error) = client.wait(replay.take_over()) {
             let Error::Fenced = error else { return Err(error.into()) };
@@ -97,6 +99,7 @@ pub(super) fn run(
         }
         if args.at.is_none() {
             point = RestorePoint::find(files, &args.path, Timestamp::MAX)?;
+            point.source_lag_ms = args.source_lag.unwrap_or(0);
         }
     } else if replay.has_begun() && !args.resume && !args.follow {
         return Err(refusal(
@@ -122,6 +125,9 @@ pub(super) fn run(
         let bar = progress::bar(session.style.format, "records checked", None);
         client.wait(restore.check_files(files, &point, || bar.inc(1))).map_err(unusable)?;
     }
+    if !args.promote {
+        client.wait(pass_source_time(session, args, header))?;
+    }
     let bar = progress::bar(session.style.format, "records", None);
     let result = client.wait(replay.advance(files, &args.path, &point, || bar.inc(1)));
     let record_count: u64 = bar.position();
@@ -145,7 +151,7 @@ pub(super) fn run(
     if args.follow {
         return follow(session, (files, args), (replay, source), out)?.map_err(unfinished);
     } else if args.promote {
-        client.wait(await_time(&cluster.store, header.at)).map_err(unfinished)?;
+        client.wait(pass_source_time(session, args, header)).map_err(unfinished)?;
     }
     // A reload has dropped the indexes that an earlier run had built.
     restore.indexes = client
@@ -274,11 +280,29 @@ fn await_last_changes(
     Ok(())
 }
 
-/// Waits until new versions and fencing tokens are above those of the source.
-pub(super) async fn await_time(
-    store: &Client,
-    source: Timestamp,
+/// Makes new versions and fencing tokens higher than those of the source, if this cluster is to replace it.
+pub(super) async fn pass_source_time(
+    session: &Session,
+    args: &RestoreArgs,
+    header: &Header,
 ) -> Result<(), Error<ClientError>> {
+    let store: &Client = session.client.store();
+    // One keyspace goes into a cluster that is in use, whose own TTLs a step would shorten.
+    let is_whole = args.only.is_none() && args.into.is_none();
+    if is_whole && kv_transfer::advance_time(store, header.at, args.force).await? {
+        return Ok(());
+    }
+    // Clients of a standby and of etcd rely on versions that never go backwards, so they are worth a wait.
+    let etcd = kv_types::revision::KEYSPACE;
+    let has_etcd = match (&args.only, &args.into) {
+        (_, Some(name)) | (Some(name), None) => name == etcd,
+        (None, None) => header.keyspaces.iter().any(|space| space.name == etcd),
+    };
+    if args.promote || has_etcd { await_time(store, header.at).await } else { Ok(()) }
+}
+
+/// Waits until new versions are above one of the source.
+async fn await_time(store: &Client, source: Timestamp) -> Result<(), Error<ClientError>> {
     loop {
         let now: Timestamp = catalog::timestamp(store).await?;
         if now > source {
@@ -286,7 +310,7 @@ pub(super) async fn await_time(
         } else if source.millis() - now.millis() > CLOCK_WAIT_MS_MAX {
             let what: String = format!(
                 "this cluster's time is {}, behind the source's {}, so versions and fencing tokens would go \
-                 backwards; fix its clocks (NTP) or wait",
+                 backwards; check the clocks with 'kv cluster time'",
                 at::shown(now),
                 at::shown(source)
             );

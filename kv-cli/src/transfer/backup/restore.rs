@@ -37,7 +37,8 @@ pub(crate) fn restore(
             Some(At::Version(version)) => version,
             Some(time) => ChangeFile::cluster_time(files, &path, time.in_backup()?)?,
         };
-        let point = RestorePoint::find(files, &path, until)?;
+        let mut point = RestorePoint::find(files, &path, until)?;
+        point.source_lag_ms = args.source_lag.unwrap_or(0);
         // An interrupted restore must be resumed in the same way, even if its latest point is now a full backup.
         if args.follow
             || args.promote
@@ -56,10 +57,11 @@ pub(crate) fn restore(
     let (client, cluster) = (&session.client, session.cluster());
     let chain = Chain::open(files, &path)?;
     let ((plan, differences), time) = (plan(session, args, &chain.header)?, chain.header.time());
+    let header: Header = chain.header.clone();
     let bar = progress::bar(session.style.format, "records checked", None);
     let mut restore =
         client.wait(Restore::check(&cluster, (chain, &plan), args.resume, || bar.inc(1)))?;
-    let (keys, records) = (restore.key_count, bar.position());
+    let (keys, records) = (restore.key_count - restore.expired_count, bar.position());
     drop(bar);
     // Write access is enough to restore the keys of the default keyspace, but not to define its tables.
     if plan.spaces.values().all(|space| space.name == DEFAULT_NAME)
@@ -72,6 +74,7 @@ pub(crate) fn restore(
         );
         restore.skip_tables();
     }
+    client.wait(replay::pass_source_time(session, args, &header))?;
     let bar = progress::bar(session.style.format, "records", Some(records));
     client.wait(restore.write(files, &path, |count| bar.inc(count))).map_err(|cause| {
         Failure::Partly {
@@ -82,6 +85,19 @@ pub(crate) fn restore(
     })?;
     drop(bar);
     add_indexes_and_users(session, &restore, &plan, &counted(records, "record"))?;
+    if restore.expired_count > 0 {
+        let may_have_lagged = header.source_time().lag_ms == 0 && args.source_lag.is_none();
+        let hint = ". If 0.4.0 or earlier took this backup after an outage, restore it again with --resume and \
+                    --source-lag";
+        let keys = counted(restore.expired_count, "key");
+        warn(
+            session,
+            &format!(
+                "skipped {keys} whose TTL has run out{}",
+                if may_have_lagged { hint } else { "" }
+            ),
+        );
+    }
     report(session, (&plan, differences), &time, (Some(keys), restore.table_count()), out)
 }
 
@@ -91,13 +107,13 @@ pub(super) fn plan(
     args: &RestoreArgs,
     header: &Header,
 ) -> Result<(Plan, Vec<String>), Failure> {
-    let plan = Plan::of::<ClientError>(header, args.only.as_deref(), args.into.as_deref())?;
+    let mut plan = Plan::of::<ClientError>(header, args.only.as_deref(), args.into.as_deref())?;
+    plan.source_lag_ms = args.source_lag.unwrap_or(0);
     check_permissions(session, &plan)?;
     await_first_upgrade(session);
     if plan.spaces.values().any(|space| space.name == kv_types::revision::KEYSPACE) {
-        // The restore records a compaction, and etcd clients rely on revisions that never go backwards.
+        // The restore records a compaction.
         Permissions::fetch(session)?.check_keyspace(Right::Admin, kv_types::lease::KEYSPACE)?;
-        session.client.wait(replay::await_time(session.client.store(), header.at))?;
     }
     let differences: Vec<String> =
         session.client.wait(compare_permissions(session, args, header, &plan))?;

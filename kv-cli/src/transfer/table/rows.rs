@@ -8,7 +8,7 @@ use serde::de::{Deserialize, Deserializer, MapAccess, Visitor};
 use serde_json::value::RawValue;
 
 use super::cells::Cell;
-use crate::args::ImportArgs;
+use crate::args::{ImportArgs, Quotes};
 use crate::transfer::csv::{self, DELIMITERS, Dialect, TITLES_MAX};
 use crate::transfer::lines::Lines;
 use crate::transfer::{jsonl, reader};
@@ -62,7 +62,7 @@ impl Header {
             return Ok(None);
         };
         let candidates: Vec<Self> =
-            (0..head.len()).filter_map(|at| Self::parse(&head, at, key)).collect();
+            (0..head.len()).filter_map(|at| Self::parse(&head, at, key, args.quotes)).collect();
         let first: String = quoted(first.as_bytes());
         let header: &Self = match key {
             Some(key) => candidates.iter().find(|header| header.has(key)).ok_or_else(|| {
@@ -71,7 +71,7 @@ impl Header {
                     quoted(key.as_bytes())
                 )
             })?,
-            None => Self::guess(&candidates).ok_or_else(|| {
+            None => Self::guess(&candidates, &head).ok_or_else(|| {
                 format!(
                     "cannot tell which line is the header; the file begins with {first}. \
                      Name its key column with --key COLUMN, or add a header if there is none"
@@ -87,9 +87,14 @@ impl Header {
     }
 
     /// Splits a line at the delimiter that reveals the key column, or else the most columns.
-    fn parse(head: &[(u64, String)], at: usize, key: Option<&str>) -> Option<Self> {
+    fn parse(
+        head: &[(u64, String)],
+        at: usize,
+        key: Option<&str>,
+        quotes: Option<Quotes>,
+    ) -> Option<Self> {
         let split = |delimiter: char| {
-            let (dialect, mut last) = (Dialect { delimiter, is_padded: true }, at);
+            let (dialect, mut last) = (Dialect { delimiter, is_padded: true, quotes }, at);
             let more = || {
                 last += 1;
                 Ok(head.get(last).map(|(_, line)| line.clone()))
@@ -115,8 +120,9 @@ impl Header {
         all.max_by_key(|header| (header.has(key.unwrap_or(KEY_NAMES[0])), header.width()))
     }
 
-    /// The first line with a usual key column, or else the first line unless it could be a title or data.
-    fn guess(candidates: &[Self]) -> Option<&Self> {
+    /// The first line if all others fit it. Otherwise the first line with a usual key column, or else the first line
+    /// unless it could be a title or data. None if there are two readings, because a wrong one silently drops rows.
+    fn guess<'a>(candidates: &'a [Self], head: &[(u64, String)]) -> Option<&'a Self> {
         // A value can be "ID" too, but its row is never wider than the real header above it.
         let names_key = |(at, header): &(usize, &Self)| {
             KEY_NAMES.iter().any(|name| header.has(name))
@@ -124,17 +130,47 @@ impl Header {
                     .iter()
                     .all(|title| title.width() < header.width() || title.begins_with("# "))
         };
-        candidates.iter().enumerate().find(names_key).map(|(_, header)| header).or_else(|| {
-            let header: &Self = candidates
-                .iter()
-                .find(|header| header.width() > 0 && !header.begins_with("sep="))?;
-            // Skipping it would be a guess too, and a wrong one turns the first row into column names.
-            let may_be_title: bool = header.width() == 1
-                && candidates.iter().any(|row| row.names.len() > header.names.len());
-            let has_number: bool =
-                header.names.iter().any(|name| name.parse().is_ok_and(f64::is_finite));
-            (!has_number && !may_be_title).then_some(header)
-        })
+        let keyed: Option<(usize, &Self)> = candidates.iter().enumerate().find(names_key);
+        let (first_at, first) = candidates
+            .iter()
+            .enumerate()
+            .find(|(_, header)| header.width() > 0 && !header.begins_with("sep="))?;
+        if let Some((at, keyed)) = keyed {
+            let first_fits = first.width() > 1 && !first.begins_with("# ") && first.fits(head);
+            if at <= first_at || !first_fits {
+                return Some(keyed);
+            }
+            if keyed.dialect.delimiter == first.dialect.delimiter && !keyed.has_number() {
+                return None;
+            }
+        }
+        // Skipping it would be a guess too, and a wrong one turns the first row into column names.
+        let may_be_title: bool =
+            first.width() == 1 && candidates.iter().any(|row| row.names.len() > first.names.len());
+        (!first.has_number() && !may_be_title).then_some(first)
+    }
+
+    /// Returns whether the lines after it are rows with its columns. The last of them may be incomplete.
+    fn fits(&self, head: &[(u64, String)]) -> bool {
+        let mut lines = head
+            .iter()
+            .filter(|(number, _)| *number > self.last_line)
+            .map(|(_, line)| line.clone());
+        while let Some(line) = lines.next() {
+            let Ok(row) = self.dialect.split(line, || Ok(lines.next())) else { break };
+            let is_named =
+                |at: usize| at == 0 || self.names.get(at).is_some_and(|name| !name.is_empty());
+            let has_stray =
+                row.iter().enumerate().any(|(at, cell)| !cell.is_empty() && !is_named(at));
+            if row.len() < self.names.len() || has_stray {
+                return false;
+            }
+        }
+        true
+    }
+
+    fn has_number(&self) -> bool {
+        self.names.iter().any(|name| name.parse().is_ok_and(f64::is_finite))
     }
 
     fn has(&self, name: &str) -> bool {

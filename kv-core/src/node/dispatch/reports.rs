@@ -81,6 +81,7 @@ impl Node {
         report.catch_up_restart_count = self.snapshots.retention.overrun_count;
         report.zones = Some(self.zones()).filter(|zones| zones.version.0 > 0).cloned();
         report.demotion = self.demotion();
+        report.time = self.oracle.time(&self.core).map(|time| time.health());
         report.diverged = shards.filter(|shard| self.core.check_states(*shard).is_err()).collect();
         report
     }

@@ -14,7 +14,7 @@ use crate::node::{Node, keyspaces, writes};
 use crate::op::{Key, KeyRange};
 use crate::read::Inspection;
 use crate::values::{ErrorKind, Moment, Op, Script};
-use crate::wire::{ClientReply, ClientRequest, NodeRequest, Refusal};
+use crate::wire::{AdminRequest, ClientReply, ClientRequest, NodeRequest, Refusal};
 
 impl Node {
     /// Takes a request as far as the rights of its caller and the phase of the node allow.
@@ -179,6 +179,7 @@ impl Node {
             }
             ClientRequest::Keyspaces => self.read_meta(handle, "")?,
             ClientRequest::Schema => self.read_meta(handle, "schema")?,
+            ClientRequest::Time => self.read_meta(handle, "time")?,
             ClientRequest::Access => self.read_meta(handle, "access")?,
             ClientRequest::ChangeKeyspace { request, change } => {
                 keyspaces::change_keyspace(&mut self.core, handle, request, change)?
@@ -233,6 +234,14 @@ impl Node {
                 let command = Command::Meta(MetaCommand::OpenSession { nonce });
                 let proposed = self.core.propose(ShardId::META, reply_to, &command);
                 proposed.err().map(ClientReply::Refused)
+            }
+            NodeRequest::Admin(AdminRequest::StepTime) => {
+                let ordered = self.oracle.order_step(&mut self.core, reply_to, None);
+                ordered.err().map(ClientReply::Refused)
+            }
+            NodeRequest::Admin(AdminRequest::AdvanceTime { past, force }) => {
+                let ordered = self.oracle.order_step(&mut self.core, reply_to, Some((past, force)));
+                ordered.err().map(ClientReply::Refused)
             }
             NodeRequest::Admin(request) => {
                 admin::on_request(&mut self.core, &mut self.upgrade, reply_to, request)

@@ -186,6 +186,7 @@ impl Node {
             zones::announce(&mut self.core);
         }
         self.upgrade.tell(&mut self.core);
+        self.oracle.on_heartbeat(&mut self.core);
         self.catalogs.on_heartbeat(&mut self.core);
         self.schemas.on_heartbeat(&mut self.core);
         self.eventual.follow_ring(&mut self.core, &self.catalogs.newest());

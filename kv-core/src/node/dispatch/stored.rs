@@ -98,6 +98,12 @@ impl Node {
             (Some(batch), Ok(answer)) => return batch.on_read(&mut self.core, handle, answer),
             (_, result) => result,
         };
+        let result = match (self.transactions.quota_checks.remove(&handle), result) {
+            (Some(check), Ok(answer)) => {
+                return self.transactions.on_quotas_checked(&mut self.core, handle, check, answer);
+            }
+            (_, result) => result,
+        };
         let probe = self.transactions.probes.remove(&handle);
         let at_replica = self.replica_reads.take_served(handle);
         let at_leader = self.leader_reads.served.remove(&handle);
@@ -144,6 +150,10 @@ impl Node {
                     match read.query.subject.bounds().0.bytes.as_ref() {
                         b"schema" => ClientReply::Schema(self.schemas.view(&self.core).into()),
                         b"access" => self.rights.view(&self.core),
+                        b"time" => match self.oracle.time(&self.core) {
+                            Some(time) => ClientReply::Time(time.into()),
+                            None => ClientReply::Refused(Refusal::Overloaded),
+                        },
                         _ => ClientReply::Keyspaces(self.catalogs.view(&self.core)),
                     }
                 }

@@ -11,7 +11,7 @@ use alloc::string::ToString as _;
 
 use super::upgrade::Upgrade;
 use super::{handover, zones};
-use crate::availability::{REACHABLE_WITHIN, risk_of};
+use crate::availability::{REACHABLE_WITHIN, replicas_given_up, risk_of};
 use crate::cluster::{ClusterMap, MEMBERS_MAX};
 use crate::id::{Address, Incarnation, NodeId, ShardId};
 use crate::level::Level;
@@ -68,6 +68,9 @@ pub(crate) fn on_request(
         AdminRequest::Join { .. } => return Some(refuse_to_join(core)),
         AdminRequest::Zones(change) => zones::check(core, &change)
             .and_then(|()| propose_members(core, reply_to, MetaCommand::Zones(change))),
+        AdminRequest::StepTime | AdminRequest::AdvanceTime { .. } => {
+            unreachable!("the oracle takes these")
+        }
         AdminRequest::Upgrade => return Some(upgrade.begin(core)),
         AdminRequest::SetReplicas { count } => check_replicas(count)
             .and_then(|()| propose_members(core, reply_to, MetaCommand::SetReplicas { count })),
@@ -137,13 +140,16 @@ fn propose_members(
     core.propose(ShardId::META, reply_to, &Command::Meta(command))
 }
 
-/// As meta leader: refuses a change that would cost a quorum, unless it is forced.
+/// As meta leader: refuses a change that would cost a quorum or needlessly give up replicas, unless it is forced.
 fn check_members(core: &Core, change: Change, force: bool) -> Result<(), Refusal> {
     let Some(map) = core.map.as_ref().filter(|_| core.is_meta_leader() && !force) else {
         return Ok(());
     };
     planted!(QuorumRiskIgnored, return Ok(()));
     let moves = plan::plan_with_zones(map, core.zones(), change).map_err(Refusal::Meta)?;
+    if let Some(loss) = replicas_given_up(map, core.zones(), change, &moves) {
+        return Err(Refusal::last(Refusal::MAY_LOSE, loss));
+    }
     match risk_of(map, &moves, &reachable(core)) {
         Some(risk) => Err(Refusal::QuorumRisk { reason: risk.to_string() }),
         None => Ok(()),

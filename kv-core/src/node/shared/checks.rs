@@ -3,13 +3,14 @@
 use alloc::boxed::Box;
 use alloc::format;
 use alloc::string::String;
+use alloc::vec::Vec;
 use core::time::Duration;
 
 use super::Core;
 use crate::id::{Epoch, KeyspaceId, NodeId, RequestHandle, SessionId, ShardId};
-use crate::keyspace::{Keyspace, Usage};
+use crate::keyspace::{Keyspace, Setting, Usage};
 use crate::level::Level;
-use crate::machine::Summary;
+use crate::machine::{FEED_BYTES_MAX, Summary};
 use crate::op::{KEY_BYTES_MAX, Key, KeyRange, VALUE_BYTES_MAX, WriteOp};
 use crate::ring;
 use crate::txn::{Part, TxnWrite};
@@ -106,7 +107,7 @@ impl Core {
             }
             WriteOp::Update { op, .. } => {
                 op.check()?;
-                self.check_level(shard, Level::VALUES)
+                self.check_level(shard, op.level())
             }
         }
     }
@@ -186,19 +187,44 @@ impl Core {
 
     /// Checks the same for the writes of a transaction.
     pub(crate) fn check_txn_space(&self, shard: ShardId, part: &Part) -> Result<(), Refusal> {
-        let (mut makes_room, mut added) = (true, Usage::new());
-        for write in part.writes.iter().filter(|it| !it.needs_no_room() && !self.is_note(shard, it))
+        let makes_room = part.writes.iter().all(|it| it.needs_no_room() || self.is_note(shard, it));
+        if makes_room { Ok(()) } else { self.check_room(shard) }
+    }
+
+    /// The writes of a transaction that may exceed the size limit of their keyspace, or copy too much into its feed.
+    /// Apply cannot refuse them, so the store has to try them first.
+    pub(crate) fn writes_near_limits(&self, shard: ShardId, part: &Part) -> Vec<TxnWrite> {
+        let Some(Summary { catalog, usage, derived, .. }) = self.summary(shard) else {
+            return Vec::new();
+        };
+        let keyspace_of =
+            |write: &TxnWrite| write.key.keyspace.scripted().unwrap_or(write.key.keyspace);
+        let may_be_copied = |write: &&TxnWrite| {
+            derived.as_ref().is_some_and(|it| it.has_feed_with_values(keyspace_of(write)))
+                && write.script().is_some_and(|script| script.may_keep_string())
+        };
+        let copied_count_max = FEED_BYTES_MAX as usize / VALUE_BYTES_MAX;
+        if part.writes.len() > copied_count_max
+            && part.writes.iter().filter(may_be_copied).count() > copied_count_max
         {
-            makes_room = false;
-            if write.key.keyspace != KeyspaceId::DEFAULT {
-                *added.entry(write.target().keyspace).or_default() += write.size() as u64;
+            return part.writes.clone();
+        }
+        let mut sizes = Usage::new();
+        for write in &part.writes {
+            let id = keyspace_of(write);
+            let has_limit =
+                catalog.get(id).is_some_and(|it| it.setting(Setting::BytesMax).is_some());
+            if has_limit && !write.needs_no_room() && !self.is_note(shard, write) {
+                let size = sizes.entry(id).or_insert_with(|| usage.get(&id).copied().unwrap_or(0));
+                *size = size.saturating_add(write.growth_max());
             }
         }
-        added
-            .into_iter()
-            .try_for_each(|(id, bytes)| self.check_limit(shard, id, bytes))
-            .map_err(|refusal| self.as_leader(shard, refusal))?;
-        if makes_room { Ok(()) } else { self.check_room(shard) }
+        sizes.retain(|id, size| catalog.get(*id).is_some_and(|it| it.check_room(*size).is_err()));
+        part.writes
+            .iter()
+            .filter(|write| sizes.contains_key(&keyspace_of(write)))
+            .cloned()
+            .collect()
     }
 
     fn check_room(&self, shard: ShardId) -> Result<(), Refusal> {
@@ -259,13 +285,6 @@ impl Core {
     fn is_note(&self, shard: ShardId, write: &TxnWrite) -> bool {
         let keyspace = || self.summary(shard)?.catalog.get(write.key.keyspace);
         write.size() <= NOTE_BYTES_MAX && keyspace().is_some_and(Keyspace::is_system)
-    }
-
-    /// Refuses to add so many bytes to a keyspace in a transaction, which apply cannot refuse.
-    fn check_limit(&self, shard: ShardId, id: KeyspaceId, bytes: u64) -> Result<(), Refusal> {
-        let Some(Summary { catalog, usage, .. }) = self.summary(shard) else { return Ok(()) };
-        let bytes = bytes + usage.get(&id).unwrap_or(&0);
-        catalog.get(id).map_or(Ok(()), |keyspace| Ok(keyspace.check_room(bytes)?))
     }
 
     /// Refuses a command of a level that the shard has not reached: members of an earlier release

@@ -2,13 +2,18 @@
 //!
 //! Nodes tell each other their clocks in frames that leave anyway. The last word of a member counts for as long as it
 //! is one, moved on by the monotonic clock. Of two clocks nobody can tell the wrong one.
+//!
+//! A step of cluster time cannot be undone, so it needs more than a median. The *agreed time* comes from recent
+//! readings of a majority of the meta group's voters that lie close together. It is the lowest of them, so one right
+//! clock among them keeps it from being ahead. Once found, it also moves on by the monotonic clock, and so outlasts the
+//! loss of a voter.
 
 use alloc::vec::Vec;
 use core::time::Duration;
 
 use super::Core;
 use super::phase::Phase;
-use crate::id::NodeId;
+use crate::id::{NodeId, ShardId};
 use crate::node::{Event, Output};
 use crate::oracle::Clocks;
 use crate::tables::SortedMap;
@@ -22,6 +27,10 @@ const WRONG_MS: i64 = 1_000;
 /// How long a clock must look wrong before that is reported. After a stall, such as a slow disk at the first start,
 /// the queued readings of all peers are old, and the own clock seems to be ahead until fresh ones arrive.
 const REPORT_AFTER: Duration = Duration::from_secs(5);
+/// The distance up to which two clocks agree. A larger change of the own clock is a jump.
+const AGREEMENT_MS: i64 = 2_000;
+/// The age up to which a reading counts for a new agreement.
+const FRESH: Duration = Duration::from_secs(3);
 
 /// The clocks of the other members, each as its distance from the own monotonic one in milliseconds.
 #[derive(Debug, Default)]
@@ -29,6 +38,12 @@ pub(crate) struct OtherClocks {
     offsets: SortedMap<NodeId, i64>,
     /// The range in which the own clock would be a median of all.
     middle: Option<[i64; 2]>,
+    /// The arrival of each reading since the own clock last jumped.
+    heard_at: SortedMap<NodeId, Instant>,
+    /// The agreed time.
+    agreed: Option<i64>,
+    /// The last jump of the own clock.
+    pub(crate) jumped_at: Instant,
     told_at: SortedMap<NodeId, Instant>,
     looks_wrong_since: Option<Instant>,
     is_wrong: bool,
@@ -41,7 +56,51 @@ fn millis(time: Duration) -> i64 {
 impl Core {
     /// Sets the wall clock, as the time since 1970 (UTC) at `now`.
     pub(crate) fn set_wall_clock(&mut self, now: Instant, unix_time: Duration) {
+        let expected: Duration = self.own_wall();
         (self.start.now, self.start.unix_time) = (now, unix_time);
+        if unix_time.abs_diff(expected) > Duration::from_millis(AGREEMENT_MS.unsigned_abs()) {
+            // The machine may have been suspended, which stops the monotonic clock that all readings rest on.
+            self.other_clocks.heard_at.clear();
+            self.other_clocks.agreed = None;
+            self.other_clocks.jumped_at = now;
+            self.seek_agreement();
+        }
+    }
+
+    /// The agreed time, if this process has seen an agreement since its clock last jumped.
+    pub(crate) fn agreed_time(&self) -> Option<Duration> {
+        planted!(StepsOnOwnClock, return Some(self.own_wall()));
+        self.other_clocks.agreed.map(|offset| Duration::from_millis(self.reading_of(offset)))
+    }
+
+    /// The own clock and those of the members that were heard recently, in milliseconds since 1970.
+    pub(crate) fn fresh_clocks(&self) -> Vec<(NodeId, u64)> {
+        let OtherClocks { offsets, heard_at, .. } = &self.other_clocks;
+        let is_fresh = |node: &NodeId| heard_at.get(node).is_some_and(|at| self.now <= *at + FRESH);
+        let others = offsets.iter().filter(|(node, _)| is_fresh(node));
+        let others = others.map(|(node, offset)| (*node, self.reading_of(*offset)));
+        others.chain([(self.config.id, millis(self.own_wall()).cast_unsigned())]).collect()
+    }
+
+    /// Updates the agreed time, if the recent readings show one.
+    pub(crate) fn seek_agreement(&mut self) {
+        let Some(meta) = self.replicas.get(&ShardId::META) else { return };
+        let clocks = self.fresh_clocks();
+        let has_majority = |lowest: &u64| {
+            let near = *lowest..=lowest.saturating_add(AGREEMENT_MS.unsigned_abs());
+            meta.group.is_quorum(|voter| {
+                clocks.iter().any(|(node, unix_ms)| *node == voter && near.contains(unix_ms))
+            })
+        };
+        if let Some(agreed) = clocks.iter().map(|(_, unix_ms)| *unix_ms).filter(has_majority).max()
+        {
+            self.other_clocks.agreed = Some(self.offset_of(Duration::from_millis(agreed)));
+        }
+    }
+
+    /// The time that a clock with this offset shows now.
+    fn reading_of(&self, offset: i64) -> u64 {
+        (self.now.as_nanos() / 1_000_000).saturating_add_signed(offset)
     }
 
     /// The wall clock of this machine.
@@ -92,6 +151,9 @@ impl Core {
         sorted.sort_unstable();
         let count: usize = sorted.len();
         *middle = (count >= 2).then(|| [sorted[count / 2 - 1], sorted[count.div_ceil(2)]]);
+        self.other_clocks.heard_at.insert(from, self.now);
+        self.other_clocks.heard_at.retain(|_, at| self.now <= *at + FRESH);
+        self.seek_agreement();
         let error_ms: Option<i64> = self.clock_error();
         let since: Instant = self.other_clocks.looks_wrong_since.unwrap_or(self.now);
         self.other_clocks.looks_wrong_since = error_ms.and(Some(since));

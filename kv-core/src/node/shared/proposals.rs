@@ -9,6 +9,7 @@ use super::replies::aborted;
 use super::waiting::{AwaitingTimestamp, Hold, PendingWrite, ReplyTo, Step, WaitingStep};
 use super::watermark::{WATERMARK_STEPS, millis};
 use crate::id::{AppendId, NodeId, RequestHandle, RequestId, ShardId, Timestamp};
+use crate::level::Level;
 use crate::machine::{Command, MetaCommand};
 use crate::node::Output;
 use crate::observe::Stage;
@@ -96,7 +97,14 @@ impl Core {
     pub(crate) fn raise_watermark(&mut self, shard: ShardId, commit_ts: Timestamp) {
         let retention = self.config.retention;
         let Some(replica) = self.replicas.get_mut(&shard) else { return };
-        let watermark = replica.ages.note(self.now, commit_ts, retention);
+        let mut watermark = replica.ages.note(self.now, commit_ts, retention);
+        // The write may be the first after a step of cluster time, which the applied state does not show yet.
+        if let Some(summary) =
+            replica.summary.as_ref().filter(|_| replica.level >= Level::TIME_STEPS)
+        {
+            let highest = summary.gaps.watermark_max(summary.newest, commit_ts, millis(retention));
+            watermark = watermark.min(highest.unwrap_or(watermark));
+        }
         let step = millis(retention / WATERMARK_STEPS).max(1);
         if replica.watermark == Timestamp(0) {
             replica.watermark = watermark;

@@ -154,6 +154,7 @@ pub(super) fn subject(request: &ClientRequest) -> Option<(Operation, ShardId, Op
         | ClientRequest::Admin(_)
         | ClientRequest::AddMember { .. }
         | ClientRequest::Levels
+        | ClientRequest::Time
         | ClientRequest::Keyspaces
         | ClientRequest::Schema
         | ClientRequest::Access

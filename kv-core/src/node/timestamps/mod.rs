@@ -5,3 +5,4 @@
 
 pub(super) mod asking;
 pub(super) mod oracle;
+mod stepping;

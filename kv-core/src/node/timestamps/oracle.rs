@@ -22,18 +22,23 @@ use core::mem;
 use core::time::Duration;
 
 use super::asking;
+use super::stepping::{self, Stepping};
+use crate::cluster_time::ClusterTime;
 use crate::id::{LogIndex, NodeId, Round, ShardId, Term, Timestamp};
-use crate::machine::Command;
 use crate::node::shared::Core;
+use crate::node::shared::waiting::ReplyTo;
+use crate::node::{Event, Output};
 use crate::oracle::{AHEAD, COUNT_MAX, Issuer};
 use crate::time::Instant;
-use crate::wire::{Elsewhere, Issued, OracleMessage, PeerMessage, Receipt};
+use crate::wire::{Elsewhere, Issued, OracleMessage, PeerMessage, Receipt, Refusal};
 
 /// Limit on the requests that wait. Each node has one under way at a time, or a few if it abandoned
 /// some.
 const QUEUE_MAX: usize = 1_024;
 /// The least time between two raises of the bound, unless no timestamps are left.
 const RAISE_PAUSE: Duration = Duration::from_millis(250);
+/// The longest time between two raises. A restart cannot tell the time since the last one from an outage.
+const IDLE_PAUSE: Duration = Duration::from_secs(60);
 
 /// The receiver of timestamps.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -78,6 +83,7 @@ pub(crate) struct Oracle {
     /// The time at which the last applied raise was proposed if this node proposed it, or else
     /// applied; at first the start of the process.
     raised_at: Instant,
+    stepping: Stepping,
 }
 
 impl Oracle {
@@ -214,6 +220,9 @@ impl Oracle {
         if self.queue.is_empty() || core.check_states(ShardId::META).is_err() {
             return;
         }
+        if self.is_step_due(core) {
+            return self.raise_bound(core, term);
+        }
         let mut waiting = VecDeque::new();
         let mut is_exhausted = false;
         for wanted in mem::take(&mut self.queue) {
@@ -244,6 +253,54 @@ impl Oracle {
         }
     }
 
+    fn is_step_due(&mut self, core: &Core) -> bool {
+        let elapsed = core.now.saturating_since(self.raised_at);
+        self.issuer.as_mut().is_some_and(|issuer| self.stepping.is_step_due(core, issuer, elapsed))
+    }
+
+    /// Raises the bound if no request for timestamps does, and tells the log about problems with the time.
+    pub(crate) fn on_heartbeat(&mut self, core: &mut Core) {
+        let meta = core.replicas.get(&ShardId::META).filter(|meta| meta.knows_its_past());
+        let Some(term) = meta.map(|meta| meta.group.term()) else { return };
+        if core.check_states(ShardId::META).is_err() {
+            return;
+        }
+        // A single voter gets no readings that would make it look.
+        if core.links.is_empty() {
+            core.seek_agreement();
+        }
+        let elapsed = core.now.saturating_since(self.raised_at);
+        let mut is_idle = elapsed >= IDLE_PAUSE;
+        planted!(NoIdleRaise, is_idle = false);
+        let is_wanted = elapsed >= RAISE_PAUSE && self.stepping.wants_raise(core);
+        if self.issuer.is_none() || is_idle || is_wanted || self.is_step_due(core) {
+            self.raise_bound(core, term);
+        } else if let Some(time) = self.time(core) {
+            self.stepping.report(core, &time);
+        }
+    }
+
+    /// The state of cluster time; none unless this node issues timestamps.
+    pub(crate) fn time(&self, core: &Core) -> Option<ClusterTime> {
+        let shown = self.issuer.as_ref()?.shown(core.clocks());
+        Some(stepping::view(core, shown))
+    }
+
+    /// Takes an operator's request to step: to the agreed time, or past a timestamp of another cluster, perhaps by
+    /// force. It is answered once all later timestamps are beyond that.
+    pub(crate) fn order_step(
+        &mut self,
+        core: &mut Core,
+        reply_to: ReplyTo,
+        foreign: Option<(Timestamp, bool)>,
+    ) -> Result<(), Refusal> {
+        self.stepping.order(core, reply_to, foreign)?;
+        if let Some(issuer) = &mut self.issuer {
+            self.stepping.answer_orders(core, issuer);
+        }
+        Ok(())
+    }
+
     /// The first round for which a request waits.
     pub(crate) fn first_round(&self, core: &Core) -> Option<Round> {
         let waits = |wanted: &&Wanted| waits_for_round(core, wanted);
@@ -258,7 +315,9 @@ impl Oracle {
             // The entries of earlier leaders that are not applied here yet may hold a raise.
             self.raised_at = core.now;
         }
-        self.raise_bound(core, meta.group.term());
+        let term = meta.group.term();
+        self.stepping.open(core);
+        self.raise_bound(core, term);
     }
 
     /// A restarted follower of the meta group does not know which entries are committed, and so not
@@ -282,7 +341,8 @@ impl Oracle {
             Some(issuer) => issuer.raise(clocks, elapsed),
             None => clocks.first_raise(elapsed),
         };
-        let payload = Command::RaiseBound(raise).encode();
+        let Some(command) = self.stepping.command(core, raise, elapsed) else { return };
+        let payload = command.encode();
         let meta = core.replicas.get_mut(&ShardId::META).expect("a leader has a replica");
         if let Ok(id) = meta.group.propose(core.now, payload.into()) {
             self.raising = Some(Raising { term, index: id.index, at });
@@ -291,7 +351,7 @@ impl Oracle {
         }
     }
 
-    /// An entry that raises the bound was applied.
+    /// An entry that raises the bound was applied. `before` is the old bound, or the end of a step.
     pub(crate) fn on_bound_raised(
         &mut self,
         core: &mut Core,
@@ -308,10 +368,22 @@ impl Oracle {
         }
         self.raised_at = at;
         let clocks = core.clocks();
-        match self.issuer.as_mut().filter(|issuer| issuer.term() == term) {
-            Some(issuer) => issuer.on_raised(bound),
-            None => self.issuer = Some(Issuer::new(term, (before, bound), (since, at), clocks)),
+        let step = stepping::step_to(core, before);
+        // The step has used up the time since the last raise, so the clock part must not catch up with it again.
+        let since = if step.is_some() { at } else { since };
+        let mut issuer = match self.issuer.take().filter(|issuer| issuer.term() == term) {
+            Some(mut issuer) => {
+                issuer.on_raised(bound);
+                issuer
+            }
+            None => Issuer::new(term, (before, bound), (since, at), clocks),
+        };
+        if let Some((from, length)) = step {
+            issuer.skip_to(before, clocks);
+            core.outbox.push(Output::Event(Event::TimeStepped { from, length }));
         }
+        self.stepping.answer_orders(core, &mut issuer);
+        self.issuer = Some(issuer);
     }
 
     /// A snapshot has replaced the state of the meta group, and does not tell when the bound was
@@ -324,6 +396,7 @@ impl Oracle {
     pub(crate) fn close(&mut self, core: &mut Core) {
         (self.issuer, self.raising) = (None, None);
         self.count = 0;
+        self.stepping.close(core);
         let leader = core.meta_leader();
         for wanted in mem::take(&mut self.queue) {
             self.redirect(core, wanted.requester, leader);

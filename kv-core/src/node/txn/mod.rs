@@ -10,7 +10,8 @@
 pub(super) mod finish;
 pub(super) mod outcome;
 pub(super) mod planted;
-pub(super) mod scans;
+pub(super) mod quotas;
+mod scans;
 pub(super) mod steps;
 pub(super) mod upkeep;
 
@@ -18,6 +19,7 @@ use alloc::collections::BTreeMap;
 
 use crate::id::RequestHandle;
 use crate::time::Instant;
+use quotas::QuotaCheck;
 use scans::Probe;
 
 /// The state of transactions that belongs to no shard; the rest is in the locks of each replica.
@@ -25,6 +27,8 @@ use scans::Probe;
 pub(super) struct Transactions {
     /// Scans of transactions for which the store is looking for the end of the page.
     pub(super) probes: BTreeMap<RequestHandle, Probe>,
+    /// Steps whose writes the store is trying against size limits.
+    pub(super) quota_checks: BTreeMap<RequestHandle, QuotaCheck>,
     /// The time of the next look at the transactions; none if there were none at the last one.
     pub(super) tick_at: Option<Instant>,
     /// The number of the last wait for a lock.

@@ -36,6 +36,7 @@ use crate::op::{Key, KeyRange, VALUE_BYTES_MAX, Value};
 use crate::read::Fetch;
 use crate::txn;
 use crate::txn::{AbortReason, Age, Grant, Part, RANGES_PER_SHARD_MAX, TxnId, TxnWrite};
+use crate::values::Op;
 use crate::wire::{ClientReply, Refusal, TxnReply, TxnRequest};
 
 /// Limit on the steps of a transaction on one shard, repetitions included.
@@ -71,6 +72,19 @@ impl Transactions {
         if let Err(refusal) = check_txn(core, place, &step) {
             return core.reply(handle, ClientReply::Refused(refusal));
         }
+        if let Some(step) = self.check_quotas(core, handle, place, step) {
+            self.on_checked_step(core, handle, place, step);
+        }
+    }
+
+    /// Takes a step that has passed all checks.
+    pub(super) fn on_checked_step(
+        &mut self,
+        core: &mut Core,
+        handle: RequestHandle,
+        place: TxnPlace,
+        step: TxnRequest,
+    ) {
         match self.take_step(core, handle, place, closed(step)) {
             StepOutcome::Answered(reply) => core.reply(handle, ClientReply::Txn(reply)),
             StepOutcome::Needs(step) => self.lock_for(core, handle, place, step),
@@ -348,9 +362,9 @@ pub(super) fn check_txn(core: &Core, place: TxnPlace, step: &TxnRequest) -> Resu
         core.check_level(shard, Level::VALUES)?;
     }
     if let TxnRequest::Run(run) = step
-        && run.is_update()
+        && let Some(level) = run.ops.iter().filter(|op| op.is_update()).map(Op::level).max()
     {
-        core.check_level(shard, Level::VALUES)?;
+        core.check_level(shard, level)?;
     }
     if let TxnRequest::Prepare { part, .. } | TxnRequest::Commit { part, .. } = step {
         part.writes.iter().try_for_each(|write| check_txn_write(core, shard, write))?;
@@ -375,8 +389,7 @@ fn check_txn_write(core: &Core, shard: ShardId, write: &TxnWrite) -> Result<(), 
     }
     // Apply would take the script of a later release for no change at all.
     let unknown = || Refusal::InvalidStep { reason: "it contains an unsupported operation".into() };
-    write.script().ok_or_else(unknown)?;
-    core.check_level(shard, Level::VALUES)
+    core.check_level(shard, write.script().ok_or_else(unknown)?.level())
 }
 
 /// Refuses shards that could never answer, and requests of other sessions: their preparations

@@ -24,6 +24,7 @@ use super::Frontend;
 use super::http::NO_SLOT;
 use crate::config::settings::Settings;
 use crate::error::NodeError;
+use crate::runtime::memory::FrontendBudgets;
 use crate::runtime::shutdown::Phase;
 use crate::security::{Origin, Port};
 
@@ -60,7 +61,7 @@ impl Server {
     pub(super) fn new(
         frontend: Frontend,
         endpoints: &[Address],
-        settings: &Settings,
+        (settings, budgets): (&Settings, &FrontendBudgets),
         member: (NodeId, Incarnation),
     ) -> std::result::Result<Self, NodeError> {
         let scheme: &str = if frontend.security.dialer().is_some() { "https" } else { "http" };
@@ -81,7 +82,7 @@ impl Server {
             member,
             url: format!("{scheme}://{address}"),
             leader_wait: settings.leader_wait,
-            memory: Memory::new(settings.memory.frontend_bytes()),
+            memory: Memory::of(budgets.etcd.clone()),
             etcd: Mutex::default(),
             hub: Mutex::default(),
             calls: Mutex::default(),

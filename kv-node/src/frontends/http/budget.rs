@@ -1,32 +1,27 @@
 //! The memory for bodies. Large ones share a budget, and hold their part for as long as their bytes exist.
 //! Small ones need no part, so large ones cannot hold them up.
 
-use std::sync::Arc;
-
 use axum::body::{Body, Bytes, HttpBody as _};
 use axum::http::StatusCode;
 use axum::http::header::CONTENT_TYPE;
 use axum::response::{IntoResponse as _, Response};
 use futures_util::StreamExt as _;
+use kv_task::budget::{Budget, Reservation};
 use serde_json::Value;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::timeout;
 
 use super::{Failure, SILENCE_MAX};
 
 const SMALL_BYTES: usize = 64 * 1024;
 
-/// The budget, in KiB.
+/// The budget of the HTTP frontend.
 #[derive(Clone, Debug)]
-pub(super) struct MemoryBudget {
-    free: Arc<Semaphore>,
-    total: usize,
-}
+pub(super) struct MemoryBudget(pub(super) Budget);
 
 /// Bytes with their part of the budget.
 struct Held {
     bytes: Vec<u8>,
-    _parts: Vec<OwnedSemaphorePermit>,
+    _reservation: Reservation,
 }
 
 impl AsRef<[u8]> for Held {
@@ -35,24 +30,19 @@ impl AsRef<[u8]> for Held {
     }
 }
 
-impl MemoryBudget {
-    pub(super) fn new(bytes: usize) -> Self {
-        Self { free: Arc::new(Semaphore::new(bytes >> 10)), total: bytes >> 10 }
+fn grow(reservation: &Reservation, bytes: usize) -> Result<(), Failure> {
+    if reservation.try_add(bytes) {
+        return Ok(());
     }
+    Err(Failure::unavailable(
+        "the node has too little memory for another large request body; retry later",
+    ))
+}
 
+impl MemoryBudget {
     /// Returns true if more than half of the budget is taken.
     pub(super) fn is_scarce(&self) -> bool {
-        self.free.available_permits() < self.total / 2
-    }
-
-    fn take(&self, bytes: usize) -> Result<OwnedSemaphorePermit, Failure> {
-        let count = u32::try_from(bytes.div_ceil(1 << 10)).unwrap_or(u32::MAX);
-        let part = Arc::clone(&self.free).try_acquire_many_owned(count);
-        part.map_err(|_| {
-            Failure::unavailable(
-                "the node has too little memory for another large request body; retry later",
-            )
-        })
+        self.0.is_scarce()
     }
 
     /// Reads a body. Only bytes that have come count against the budget.
@@ -60,7 +50,8 @@ impl MemoryBudget {
         if body.size_hint().lower() > bytes_max as u64 {
             return Err(Failure::too_large("this body", bytes_max));
         }
-        let (mut chunks, mut bytes, mut parts) = (body.into_data_stream(), Vec::new(), Vec::new());
+        let (mut chunks, mut bytes) = (body.into_data_stream(), Vec::new());
+        let reservation = self.0.reserve();
         let mut covered_bytes = SMALL_BYTES;
         let silent = |_| {
             Failure::new(
@@ -77,18 +68,22 @@ impl MemoryBudget {
                 return Err(Failure::too_large("this body", bytes_max));
             }
             while bytes.len() + chunk.len() > covered_bytes {
-                parts.push(self.take(SMALL_BYTES)?);
+                grow(&reservation, SMALL_BYTES)?;
                 covered_bytes += SMALL_BYTES;
             }
             bytes.extend_from_slice(&chunk);
         }
-        Ok(Bytes::from_owner(Held { bytes, _parts: parts }))
+        Ok(Bytes::from_owner(Held { bytes, _reservation: reservation }))
     }
 
     /// Bytes for an answer.
     pub(super) fn hold(&self, bytes: Vec<u8>) -> Result<Bytes, Failure> {
-        let part = (bytes.len() > SMALL_BYTES).then(|| self.take(bytes.len())).transpose()?;
-        Ok(Bytes::from_owner(Held { bytes, _parts: part.into_iter().collect() }))
+        if bytes.len() <= SMALL_BYTES {
+            return Ok(bytes.into());
+        }
+        let reservation = self.0.reserve();
+        grow(&reservation, bytes.len())?;
+        Ok(Bytes::from_owner(Held { bytes, _reservation: reservation }))
     }
 
     /// An answer in JSON.

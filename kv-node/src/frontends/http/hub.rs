@@ -20,6 +20,7 @@ use tokio::task::JoinSet;
 
 use super::Failure;
 use super::events::write_commit;
+use super::large_event::{WATCH_BYTES_MAX, is_large};
 
 /// The pause after an error that may pass.
 pub(super) const PAUSE: std::time::Duration = std::time::Duration::from_millis(100);
@@ -173,8 +174,12 @@ impl Hubs {
     }
 
     async fn begin(&self, own: &Client, prefix: Bytes) -> Result<Hub, Failure> {
-        let mut watch: Watch =
-            self.client.acting_like(own).watch(Subject::Prefix(prefix), Start::Now).await?;
+        let mut watch: Watch = self
+            .client
+            .acting_like(own)
+            .watch(Subject::Prefix(prefix), Start::Now)
+            .await?
+            .with_value_budget(WATCH_BYTES_MAX);
         let Event::Progress(first) = watch.next().await? else {
             unreachable!("a mark comes first")
         };
@@ -191,9 +196,14 @@ async fn read(mut watch: Watch, state: Arc<Mutex<State>>, sharers: Arc<()>) {
         match watch.next().await {
             Ok(Event::Commit(commit, _)) => {
                 let mut event: Vec<u8> = Vec::new();
-                write_commit(commit.version, commit.changes.iter(), &mut event);
-                locked(&state)
-                    .add(Told { commit, event }, RINGS_BYTES_MAX / Arc::strong_count(&sharers))
+                let mut bytes_max = RINGS_BYTES_MAX / Arc::strong_count(&sharers);
+                if is_large(commit.changes.iter(), &watch.take_deferred(commit.version)) {
+                    // It leaves the ring at once, so each of its watchers fetches it for itself.
+                    bytes_max = 0;
+                } else {
+                    write_commit(commit.version, commit.changes.iter(), &mut event);
+                }
+                locked(&state).add(Told { commit, event }, bytes_max)
             }
             Ok(Event::Progress(cursor)) => locked(&state).ring.mark = cursor.version,
             Ok(Event::Snapshot(_)) => unreachable!("none was asked for"),

@@ -14,6 +14,7 @@ mod guard;
 mod hub;
 mod indexes;
 mod keyspaces;
+mod large_event;
 mod leases;
 mod reads;
 mod socket;
@@ -48,6 +49,7 @@ use tokio::sync::Mutex;
 use super::{Availability, Frontend};
 use crate::config::settings::Settings;
 use crate::error::NodeError;
+use crate::runtime::memory::FrontendBudgets;
 use crate::runtime::shutdown::{self, Phase, Shutdown};
 use crate::security::{Origin, Port, Visitor, credentials_in};
 use budget::MemoryBudget;
@@ -99,15 +101,14 @@ impl Server {
     pub(super) fn new(
         frontend: Frontend,
         endpoints: &[Address],
-        settings: &Settings,
+        (settings, budgets): (&Settings, &FrontendBudgets),
     ) -> Result<Self, NodeError> {
         let client: Client = frontend.client(endpoints)?;
-        let bytes: usize = settings.memory.frontend_bytes();
         let api = Api {
             hubs: Hubs::new(client.clone()).into(),
             client,
-            budget: MemoryBudget::new(bytes),
-            engine: Engine::new(bytes),
+            budget: MemoryBudget(budgets.http.clone()),
+            engine: Engine::with_budget(budgets.sql.clone()),
             availability: frontend.availability.clone().into(),
             login: Login::ANONYMOUS,
             access: Access::first(false).into(),

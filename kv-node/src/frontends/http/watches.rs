@@ -1,5 +1,6 @@
 //! Feeds, and their changes as server-sent events.
 
+use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::io::Write as _;
 use std::sync::Arc;
@@ -20,6 +21,7 @@ use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
 use super::events::{self, write_changes, write_commit, write_id};
 use super::hub::{Hubs, PAUSE, Seat, Told};
+use super::large_event::{LargeEvent, WATCH_BYTES_MAX, is_large};
 use super::words::Query;
 use super::{Api, Availability, Failure, MemoryBudget};
 
@@ -96,7 +98,10 @@ pub(super) async fn watch(
     let granted: Key =
         api.access.widest(api.login, Right::Read, &first).unwrap_or_else(|| first.clone());
     let seat: Seat = api.hubs.join(&client, api.login, granted, subject.clone()).await?;
-    let beginning: Watch = client.watch(subject, resumed.map_or(start, Start::Resume)).await?;
+    let beginning: Watch = client
+        .watch(subject, resumed.map_or(start, Start::Resume))
+        .await?
+        .with_value_budget(WATCH_BYTES_MAX);
     let cursor = Cursor { keyspace: first.keyspace, version: Timestamp(0) };
     let is_scoped: bool = api.hubs.uses_scoped_cursors(&client).await?;
     let position: ScopedCursor = if is_scoped { beginning.scoped(cursor) } else { cursor.into() };
@@ -109,17 +114,29 @@ pub(super) async fn watch(
         beginning: Some(beginning),
         position,
         last_id: resumed,
+        large: None,
         rests_until: None,
     };
     let chunks = stream::unfold(Some(watcher), |watcher: Option<Watcher>| async move {
         let mut watcher: Watcher = watcher?;
         let (chunk, rest): (Bytes, Option<Watcher>) = match watcher.next().await {
             Ok(chunk) => (chunk, Some(Watcher { last_id: None, ..watcher })),
+            // The client discards an event that the end of the stream interrupts, and resumes before it.
+            Err(_) if watcher.large.is_some() => return None,
             Err(failure) => (watcher.error_event(&failure), None),
         };
         Some((Ok::<Bytes, Infallible>(chunk), rest))
     });
     Ok(events::response(Body::from_stream(chunks)))
+}
+
+/// The keys of an event whose values its watch has left out.
+fn deferred_of(watch: &mut Watch, event: &Event) -> BTreeSet<Bytes> {
+    if let Event::Commit(commit, _) = event {
+        watch.take_deferred(commit.version)
+    } else {
+        BTreeSet::new()
+    }
 }
 
 /// The events of one request. The next ones are made only when the socket has taken the last.
@@ -134,6 +151,8 @@ struct Watcher {
     position: ScopedCursor,
     /// The `Last-Event-ID` of the request, until the first events are sent.
     last_id: Option<ScopedCursor>,
+    /// The event that is partly sent.
+    large: Option<LargeEvent>,
     /// The time before which it sends nothing.
     rests_until: Option<Instant>,
 }
@@ -162,7 +181,15 @@ impl Watcher {
         let (idle_at, mut out): (Instant, Vec<u8>) = (Instant::now() + IDLE_TIME, Vec::new());
         while out.is_empty() {
             let done: Result<(), ClientError> = match &mut self.beginning {
-                Some(watch) => watch.next().await.map(|event| self.write(event, &mut out)),
+                _ if self.large.is_some() => Box::pin(self.continue_large(&mut out)).await,
+                Some(watch) => match watch.next().await {
+                    Ok(event) => {
+                        let deferred = deferred_of(watch, &event);
+                        Box::pin(self.write_any(event, deferred, &mut out)).await;
+                        Ok(())
+                    }
+                    Err(error) => Err(error),
+                },
                 None => match self.take(&mut out)? {
                     false => Box::pin(self.catch_up(&mut out)).await,
                     true if !out.is_empty() => {
@@ -184,7 +211,37 @@ impl Watcher {
                 done => done?,
             }
         }
-        self.budget.hold(out)
+        // A large event has its memory, and must not fail halfway.
+        if self.large.is_some() { Ok(out.into()) } else { self.budget.hold(out) }
+    }
+
+    async fn continue_large(&mut self, out: &mut Vec<u8>) -> Result<(), ClientError> {
+        while let Some(large) = self.large.as_mut().filter(|_| out.len() < CHUNK_BYTES / 4) {
+            if large.write_next(&self.client, out).await? {
+                self.large = None;
+            }
+        }
+        Ok(())
+    }
+
+    /// Writes an event, or the beginning of a large one.
+    async fn write_any(&mut self, event: Event, deferred: BTreeSet<Bytes>, out: &mut Vec<u8>) {
+        let budget = &self.budget.0;
+        match event {
+            Event::Snapshot(keys) if is_large(keys.iter().map(|(_, key)| key), &deferred) => {
+                self.large = Some(LargeEvent::new(budget, keys, deferred, None).await);
+                out.extend_from_slice(b"event: snapshot\ndata: {\"changes\":[");
+            }
+            Event::Commit(commit, cursor) if is_large(commit.changes.iter(), &deferred) => {
+                let version = commit.version;
+                let changes = commit.changes.into_iter().map(|change| (version, change)).collect();
+                self.position.cursor = cursor;
+                self.large =
+                    Some(LargeEvent::new(budget, changes, deferred, Some(self.position)).await);
+                _ = write!(out, "data: {{\"version\":\"{version}\",\"changes\":[");
+            }
+            event => self.write(event, out),
+        }
     }
 
     /// Writes what the shared reader has. Returns false if that is too far ahead.
@@ -213,12 +270,15 @@ impl Watcher {
         let mut watch: Watch = self
             .client
             .watch(self.seat.subject.clone(), Start::Cursor(self.position.cursor))
-            .await?;
+            .await?
+            .with_value_budget(WATCH_BYTES_MAX);
         // The first mark is the cursor itself.
         watch.next().await?;
         loop {
-            self.write(watch.hurried().next().await?, out);
-            if !watch.has_ready() {
+            let event = watch.hurried().next().await?;
+            let deferred = deferred_of(&mut watch, &event);
+            self.write_any(event, deferred, out).await;
+            if !watch.has_ready() || self.large.is_some() || out.len() >= WATCH_BYTES_MAX / 4 {
                 return Ok(());
             }
         }

@@ -4,6 +4,7 @@
 //! exist or neither does. A repetition finds the receipt, changes nothing, and gets the first answer.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use axum::Extension;
 use axum::body::Body;
@@ -110,6 +111,9 @@ struct Plan {
     /// The lease of all keys that it puts.
     #[serde(skip)]
     lease: Option<LeaseId>,
+    /// True if they stay attached through updates.
+    #[serde(skip)]
+    is_sticky: bool,
 }
 
 /// A list that is refused as soon as it has more elements than a transaction may have.
@@ -232,20 +236,45 @@ impl Plan {
                 ([Op::Put { key, value, ttl_ms: None }], _) => {
                     return done(Some(client.put(key.0.clone(), value.0.clone()).await?));
                 }
+                // An eventual keyspace has no transactions.
+                ([Op::Put { key, value, ttl_ms: Some(ttl) }], _)
+                    if client.keyspace_id().is_eventual() =>
+                {
+                    let expiry = kv_core::values::Expiry::After(ttl.0.as_millis() as u64);
+                    let put = client.put_eventual_expiring(key.0.clone(), value.0.clone(), expiry);
+                    return done(Some(put.await?));
+                }
                 (_, Some(batch)) => return done(client.write_batch(batch).await?),
                 (_, None) => {}
             }
         }
-        let own = client.clone();
-        let attempts = client.transact_with_version(async move |txn| {
-            match self.attempt(txn, &own, receipt.as_ref()).await {
-                Ok(outcome) => Ok(Ok(outcome)),
-                Err(Stop::Store(error)) => Err(error),
-                Err(Stop::Refused(failure)) => Ok(Err(failure)),
+        // Gets are faster, and all releases know them. So a condition on another type costs a second transaction.
+        let (plan, receipt) = (Arc::new(self), Arc::new(receipt));
+        let mut has_other_types = false;
+        loop {
+            let (own, attempted, receipt) =
+                (client.clone(), Arc::clone(&plan), Arc::clone(&receipt));
+            let attempts = client.transact_with_version(async move |txn| {
+                match attempted.attempt(txn, &own, Option::as_ref(&receipt), has_other_types).await
+                {
+                    Ok(outcome) => Ok(Ok(outcome)),
+                    Err(Stop::Store(error)) => Err(error),
+                    Err(Stop::Refused(failure)) => Ok(Err(failure)),
+                }
+            });
+            match attempts.await {
+                Err(error) if error.kind() == Some(ErrorKind::WrongType) && !has_other_types => {
+                    has_other_types = true
+                }
+                result => {
+                    let (outcome, version) = result?;
+                    return outcome.map(|outcome| Outcome {
+                        version: outcome.version.or(version),
+                        ..outcome
+                    });
+                }
             }
-        });
-        let (outcome, version) = attempts.await?;
-        outcome.map(|outcome| Outcome { version: outcome.version.or(version), ..outcome })
+        }
     }
 
     fn as_batch(&self) -> Option<WriteBatch> {
@@ -266,6 +295,7 @@ impl Plan {
         txn: &mut Transaction,
         own: &Client,
         receipt: Option<&Receipt>,
+        has_other_types: bool,
     ) -> Result<Outcome, Stop> {
         if let Some(receipt) = receipt {
             txn.use_keyspace_of(&receipt.keyspace);
@@ -297,7 +327,12 @@ impl Plan {
         conditions.sort_by_key(|condition| condition.0.clone());
         let mut outcome = Outcome { is_met: true, ..Outcome::default() };
         for Condition(key, test) in conditions {
-            outcome.is_met &= test.holds(read(txn, key, &written).await?.as_ref());
+            let found = if has_other_types && !matches!(test, Test::Value(_)) {
+                txn.describe(key.clone(), written.contains(key)).await?
+            } else {
+                read(txn, key, &written).await?
+            };
+            outcome.is_met &= test.holds(found.as_ref());
         }
         let ops = if outcome.is_met { &self.then } else { &self.otherwise };
         let (mut own_writes, mut bytes) = (BTreeMap::<&Bytes, Option<Found>>::new(), 0);
@@ -331,7 +366,11 @@ impl Plan {
         outcome.has_written = !own_writes.is_empty();
         for op in ops {
             if let (Op::Put { key, .. }, Some(lease)) = (op, self.lease) {
-                txn.attach(lease, key.0.clone()).await?;
+                if self.is_sticky {
+                    txn.attach_sticky(lease, key.0.clone()).await?;
+                } else {
+                    txn.attach(lease, key.0.clone()).await?;
+                }
             }
             match op {
                 Op::Put { key, value, ttl_ms: None } => {
@@ -409,6 +448,10 @@ impl Write {
         answer: fn(Outcome) -> Response,
     ) -> Result<Response, Failure> {
         (plan.guard, plan.lease) = (self.guard()?, self.query.parsed("lease")?);
+        plan.is_sticky = self.query.parsed("sticky")?.unwrap_or(false);
+        if plan.is_sticky && plan.lease.is_none() {
+            return Err(Failure::invalid("sticky needs a lease"));
+        }
         let (client, receipt) =
             (api.client(&self.query).await?, Receipt::of(api, &self.parts, &self.body).await?);
         let mut outcome = plan.run(client, receipt).await?;
@@ -432,7 +475,8 @@ pub(super) async fn put(
     request: Request,
 ) -> Result<Response, Failure> {
     let write =
-        Write::read(&api, request, &["keyspace", "ttl_ms", "lease"], VALUE_BYTES_MAX).await?;
+        Write::read(&api, request, &["keyspace", "ttl_ms", "lease", "sticky"], VALUE_BYTES_MAX)
+            .await?;
     let (key, value) = (Blob(words::key(&write.parts.uri)), Blob(write.body.clone()));
     let ttl_ms = write.query.parsed::<u64>("ttl_ms")?.map(Lifetime::try_from).transpose();
     let plan = Plan::of_one(
@@ -480,7 +524,8 @@ pub(super) async fn batch(
         #[serde(deserialize_with = "limited")]
         writes: Vec<Op>,
     }
-    let write = Write::read(&api, request, &["keyspace", "lease"], JSON_BYTES_MAX).await?;
+    let write =
+        Write::read(&api, request, &["keyspace", "lease", "sticky"], JSON_BYTES_MAX).await?;
     let Batch { writes } = words::parse(&write.body)?;
     if writes.iter().any(|op| matches!(op, Op::Get { .. })) {
         return Err(Failure::invalid("a batch allows only puts and deletes; use /v1/txn to read"));
@@ -494,7 +539,8 @@ pub(super) async fn txn(
     Extension(api): Extension<Api>,
     request: Request,
 ) -> Result<Response, Failure> {
-    let write = Write::read(&api, request, &["keyspace", "lease"], JSON_BYTES_MAX).await?;
+    let write =
+        Write::read(&api, request, &["keyspace", "lease", "sticky"], JSON_BYTES_MAX).await?;
     let plan: Plan = words::parse(&write.body)?;
     let answer = |mut outcome: Outcome| {
         let version = json!(outcome.version.map(words::version));

@@ -177,6 +177,8 @@ impl Invariants {
             | Event::Stale { .. }
             | Event::TwinRefused { .. }
             | Event::ClockJudged { .. }
+            | Event::TimeStepped { .. }
+            | Event::TimeJudged { .. }
             | Event::KeyspaceDropped { .. }
             | Event::KeyspaceUndropped { .. }
             | Event::MapChanged { .. }

@@ -58,6 +58,7 @@ pub(crate) enum Proof {
     Overwrite,
     Upsert,
     DroppedIndex,
+    Outage,
 }
 
 #[derive(Debug, Default)]

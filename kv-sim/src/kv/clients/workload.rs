@@ -65,6 +65,11 @@ pub(crate) trait Workload: Debug + Sync {
         false
     }
 
+    /// Returns true if its client moves the wall clocks, through a [`Calendar`](crate::kv::cluster::calendar::Calendar).
+    fn moves_clocks(&self) -> bool {
+        false
+    }
+
     /// The zone that a server is started with.
     fn zone(&self, _scenario: &Scenario, _server: ProcessId) -> Option<&'static str> {
         None

@@ -1,5 +1,6 @@
 //! The simulated servers: their disks, clocks, releases and node processes.
 
+pub(super) mod calendar;
 pub(super) mod copies;
 pub(super) mod disks;
 pub(super) mod handshakes;

@@ -36,6 +36,7 @@ use crate::kv::checks::cells::tap::Tap;
 use crate::kv::checks::leaders::{Meter, Placing};
 use crate::kv::checks::monitor::Probe;
 use crate::kv::clients::line::{Framing, Line};
+use crate::kv::cluster::calendar::Calendar;
 use crate::kv::cluster::copies::Copies;
 use crate::kv::cluster::disks::{SEGMENT_BYTES, SLACK_BYTES, tree_options};
 use crate::kv::cluster::handshakes::{Handshakes, HomeCluster};
@@ -44,6 +45,7 @@ use crate::kv::cluster::relay::Relay;
 use crate::kv::cluster::release::{Release, Releases};
 use crate::kv::cluster::replica::{Replica, address_of, timings};
 use crate::kv::cluster::running::Running;
+use crate::kv::cluster::wall_clocks::WallClock;
 use crate::kv::note::Note;
 use crate::scenario::Cluster;
 
@@ -93,6 +95,8 @@ pub(in crate::kv) struct Settings {
     pub(in crate::kv) is_observed: bool,
     /// The wall time at which the server's clock shows zero.
     pub(in crate::kv) unix_epoch: Duration,
+    /// Set if a workload moves the wall clocks.
+    pub(in crate::kv) calendar: Option<Calendar>,
     pub(in crate::kv) cluster: Cluster,
     pub(in crate::kv) placing: Placing,
     pub(in crate::kv) zone: Option<&'static str>,
@@ -184,8 +188,11 @@ impl Settings {
         self.probe.on_start(&recovered, self.placing.pause);
         let peers = config.peers.clone();
         let seed = fork_seed(self.seed, "life", life);
-        let start =
-            Start { seed, now, unix_time: self.unix_epoch + now.saturating_since(Instant::ZERO) };
+        let wall_clock = WallClock {
+            epoch: self.unix_epoch,
+            calendar: self.calendar.clone().map(|it| (it, self.server)),
+        };
+        let start = Start { seed, now, unix_time: wall_clock.at(now) };
         let node = Node::new(config, recovered, start).map_err(|wrong| wrong.to_string())?;
         let releases = (self.release, self.releases.clone());
         let mut replica = Replica::new(
@@ -197,7 +204,7 @@ impl Settings {
             token,
             self.probe.clone(),
         );
-        (replica.unix_epoch, replica.admission) = (self.unix_epoch, self.admission.clone());
+        (replica.wall_clock, replica.admission) = (wall_clock, self.admission.clone());
         replica.meter = Meter::new(self.placing);
         replica.tap = self.is_observed.then(Tap::default);
         if let Some((runs, written)) = begun {

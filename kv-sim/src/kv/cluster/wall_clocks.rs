@@ -3,14 +3,33 @@
 use std::time::Duration;
 
 use kv_core::id::Timestamp;
+use kv_core::time::Instant;
 
 use crate::engine::{Boot, FaultKind, ProcessId};
+use crate::kv::cluster::calendar::Calendar;
 use crate::scenario::Scenario;
 
 /// The time since 1970 at which a run begins.
 pub(in crate::kv) const UNIX_EPOCH: Duration = Duration::from_secs(1_767_225_600);
 /// The error of the one wall clock that is far off.
 pub(in crate::kv) const WRONG_BY: Duration = Duration::from_secs(3_600);
+
+/// The wall clock of a server.
+#[derive(Clone, Debug, Default)]
+pub(in crate::kv) struct WallClock {
+    /// What it shows when the server's monotonic clock shows zero.
+    pub(in crate::kv) epoch: Duration,
+    pub(in crate::kv) calendar: Option<(Calendar, ProcessId)>,
+}
+
+impl WallClock {
+    pub(in crate::kv) fn at(&self, now: Instant) -> Duration {
+        let plain: Duration = self.epoch + now.saturating_since(Instant::ZERO);
+        self.calendar
+            .as_ref()
+            .map_or(plain, |(calendar, server)| calendar.wall_time(*server, plain))
+    }
+}
 
 pub(in crate::kv) fn true_time(now: u64) -> Timestamp {
     Timestamp::at_millis((UNIX_EPOCH + Duration::from_nanos(now)).as_millis() as u64)

@@ -216,6 +216,7 @@ fn invalidate(call: &mut Call, rng: &mut Rng) {
         Call::Eventual(..) | Call::Join { .. } => {}
         // The first group has no argument that can be wrong. The second needs an index, a gate or a commit.
         Call::Timestamp
+        | Call::Time
         | Call::Map
         | Call::Levels
         | Call::Keyspaces

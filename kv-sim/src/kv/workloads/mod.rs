@@ -33,6 +33,7 @@ mod status;
 mod steps;
 #[cfg(test)]
 mod tests;
+pub(super) mod time;
 mod transcript;
 mod transfer;
 mod values;
@@ -45,7 +46,7 @@ use crate::kv::clients::workload::Workload;
 use crate::scenario::Scenario;
 
 /// All workloads, the default first.
-pub(super) const ALL: [&dyn Workload; 67] = [
+pub(super) const ALL: [&dyn Workload; 69] = [
     &single::REGISTER,
     &single::KV,
     &bank::Bank,
@@ -113,6 +114,8 @@ pub(super) const ALL: [&dyn Workload; 67] = [
     &contention::REDIS,
     &contention::SQL,
     &contention::MIXED,
+    &time::Time,
+    &redis::Settings,
 ];
 
 /// The workload of a scenario.

@@ -197,13 +197,14 @@ impl Router {
     }
 
     /// Takes the next action of [`TxnOp::Run`](crate::TxnOp::Run).
-    pub(super) fn try_out(&mut self, handle: TxnHandle, key: Key, mut ops: Vec<Op>) {
+    pub(super) fn try_out(&mut self, handle: TxnHandle, key: Key, ops: Vec<Op>) {
         if self.has_main_step(handle) {
             return;
         }
         let Some((_, shard_count)) = self.identify(handle) else { return };
-        let Some(txn) = self.txns.get_mut(&handle) else { return };
         let shard: ShardId = ring::shard_of(&key, shard_count);
+        let Some(mut ops) = self.with_default_ttl(handle, shard, &key, ops) else { return };
+        let Some(txn) = self.txns.get_mut(&handle) else { return };
         if !txn.is_drafted(&key) {
             let run: Run = txn.run_of(key, ops);
             return self.send_step(handle, shard, TxnRequest::Run(run.into()));

@@ -22,7 +22,7 @@ use kv_types::read::{Fetch, Need, Run};
 use kv_types::ring;
 use kv_types::tables::SortedMap;
 use kv_types::txn::{AbortReason, LockMode};
-use kv_types::values::{Done, HashOp, Op, Output, StringOp};
+use kv_types::values::{Done, HashOp, KeyOp, Op, Output, StringOp};
 use kv_types::wire::TxnRequest;
 
 use super::Router;
@@ -236,8 +236,16 @@ impl Router {
         self.send_step(handle, shard, request);
     }
 
-    /// Takes the answer about a field or a chunked string.
+    /// Takes the answer about a field, a chunked string or a default TTL.
     pub(super) fn on_field(&mut self, handle: TxnHandle, run: Run, done: Done) {
+        if let (Some(txn), [_, Op::Key(KeyOp::DefaultTtl)]) =
+            (self.txns.get_mut(&handle), &run.ops[..])
+        {
+            let ms =
+                if let Ok(Output::Int(ms)) = done.result { Some(ms.unsigned_abs()) } else { None };
+            txn.default_ttls.insert(run.key.keyspace, ms);
+            return self.go_on(handle);
+        }
         if let (Some(txn), [Op::String(StringOp::Get)]) = (self.txns.get_mut(&handle), &run.ops[..])
         {
             match done.result {

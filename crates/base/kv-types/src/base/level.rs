@@ -12,6 +12,7 @@
 //! | 1 | 0.2.0 | a hash of the state itself; addresses and replica counts in the log; types, expiry, keyspaces |
 //! | 2 | 0.3.0 | dropped keyspaces that can be brought back; indexes; feeds; users and roles |
 //! | 3 | 0.4.0 | token expiry and revocation; backup role; column types; chunked strings; key counts; zones; etcd |
+//! | 4 | 0.5.0 | steps of cluster time; retention that skips gaps; attachment tags; default TTLs in transactions |
 //!
 //! Whatever changes the meaning of a log entry belongs to a level: commands, limits, parsers and
 //! random choices. The forms of a level may change until its release is out, and never after.
@@ -54,8 +55,14 @@ impl FormatLevel {
     pub const ZONES: Self = Self(3);
     /// The level with the writes of the etcd API, at which all timestamps fit into its revisions.
     pub const ETCD: Self = Self(3);
+    /// The level at which cluster time skips an outage, and retention does not count it.
+    pub const TIME_STEPS: Self = Self(4);
+    /// The level at which a key records when it was attached to a lease.
+    pub const ATTACHMENTS: Self = Self(4);
+    /// The level at which a transaction can give a new value its default TTL before the commit.
+    pub const EARLY_DEFAULT_TTL: Self = Self(4);
     /// The highest level that this program knows.
-    pub const NEWEST: Self = Self(3);
+    pub const NEWEST: Self = Self(4);
 }
 
 // The releases print it under this name, and the kept frames of their tests are compared as text.

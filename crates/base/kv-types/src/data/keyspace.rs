@@ -276,12 +276,8 @@ pub struct Hold {
 }
 
 impl Hold {
-    pub(crate) fn lasts_at(&self, now: Timestamp) -> bool {
-        now.millis() < self.end_ms()
-    }
-
-    pub(crate) fn end_ms(&self) -> u64 {
-        self.renewed.millis() + HOLD_MS
+    fn lasts_at(&self, now: Timestamp) -> bool {
+        now.millis() < self.renewed.millis() + HOLD_MS
     }
 }
 
@@ -350,9 +346,21 @@ impl KeyspaceChange {
         }
     }
 
-    /// Refuses to remove a keyspace of the system. This is no rule of apply: old logs may hold such a change.
+    /// Refuses to remove a keyspace of the system, or to let its keys expire. This is no rule of apply: old logs may
+    /// hold such a change.
     #[doc(hidden)]
     pub fn check_allowed(&self) -> Result<(), ValueError> {
+        if let Self::Create(name, settings) | Self::Alter(name, settings) = self {
+            // The receipts in `http.system` are meant to expire.
+            let is_permanent = SYSTEM_NAMES.contains(&name.as_str()) && name != "http.system";
+            let has_ttl = settings.iter().any(|it| matches!(it, Setting::DefaultTtlMs(Some(_))));
+            if is_permanent && has_ttl {
+                return Err(ErrorKind::Invalid.because(format!(
+                    "keyspace '{name}' is a system keyspace and cannot have a default TTL: tables, leases and other \
+                     state of the store would expire"
+                )));
+            }
+        }
         let (Self::Drop(name) | Self::Retire(name) | Self::Purge(name)) = self else {
             return Ok(());
         };

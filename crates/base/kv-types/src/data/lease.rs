@@ -4,7 +4,7 @@
 //! |---|---|
 //! | `lease/{ID}` | the lifetime in milliseconds, which begins anew with each version of the key |
 //! | `leased/{ID}` | a number that is at least that of the following rows |
-//! | `leased/{ID}` keyspace key | none; the lease owns that key while both have the same version |
+//! | `leased/{ID}` keyspace key | none or [`MARKED`]; the lease owns the key while its version or mark is the row's |
 //! | `lock/{HASH}` keyspace length name ID | the value of a holder or waiter, whose version is its token |
 //!
 //! The keyspace has 4 bytes and the length 2, big endian; all else is text. The tags keep a lease on one shard, and the
@@ -29,6 +29,8 @@ pub const LEASES: &str = "lease/";
 pub const LEASED: &str = "leased/";
 /// The beginning of the lines of locks.
 pub const LOCKS: &str = "lock/";
+/// The value of a row whose key may have a [mark](crate::values::KeyOp::Attach), and so a later version than the row.
+pub const MARKED: &str = "marked";
 /// The bytes of a lock's tag.
 const TAG_BYTES: usize = 10;
 

@@ -172,7 +172,7 @@ impl WriteOp {
     pub(crate) fn level(&self) -> FormatLevel {
         match self {
             Self::Put { .. } | Self::Delete { .. } | Self::Cas { .. } => FormatLevel::FIRST,
-            Self::Update { .. } => FormatLevel::VALUES,
+            Self::Update { op, .. } => op.level(),
             Self::Revise { .. } => FormatLevel::ETCD,
         }
     }

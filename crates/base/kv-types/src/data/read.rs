@@ -13,6 +13,7 @@ use crate::codec;
 use crate::eventual::{Cells, Probe, Span, Sum};
 use crate::feed::Changes;
 use crate::id::{KeyspaceId, Timestamp};
+use crate::level::FormatLevel;
 use crate::op::{Found, Key, KeyRange, Page};
 use crate::values::{Datum, Moment, Op, Script, Trial, ValueError};
 
@@ -36,6 +37,11 @@ pub struct Run {
 }
 
 impl Run {
+    /// The lowest level that knows all of its operations.
+    pub(crate) fn level(&self) -> FormatLevel {
+        self.ops.iter().map(Op::level).fold(self.earlier.level(), FormatLevel::max)
+    }
+
     /// Returns whether the operations may change the key.
     #[doc(hidden)]
     pub fn is_update(&self) -> bool {

@@ -151,6 +151,15 @@ impl TxnWrite {
             || self.script().is_some_and(|it| it.steps.iter().all(|(_, op)| op.needs_no_room()))
     }
 
+    /// An upper bound of what the write adds to the size of its keyspace.
+    #[doc(hidden)]
+    pub fn growth_max(&self) -> u64 {
+        let size = self.size() as u64;
+        let Some(script) = self.script() else { return size };
+        // An element may be stored twice, as in a sorted set, and a short sum may be a long decimal number.
+        (8 * size + 512 * script.steps.len() as u64).saturating_add(script.padding_max())
+    }
+
     /// Bytes of key and value.
     pub fn size(&self) -> usize {
         self.key.bytes.len() + self.value.as_ref().map_or(0, Value::size)

@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::Machine;
 use super::derived::{Derived, Nodes};
+use super::gaps::Gaps;
 use super::view::{ReadView, StoredPage};
 use super::writer::{ROW_BYTES, Writer};
 use crate::codec;
@@ -36,9 +37,8 @@ pub(super) struct FeedState {
 
 impl FeedState {
     /// The floor of a shard whose last write is `newest`.
-    fn floor(&self, newest: Timestamp) -> Timestamp {
-        let retained = Timestamp::at_millis(newest.millis().saturating_sub(self.feed.retention_ms));
-        retained.max(self.least_floor)
+    fn floor(&self, newest: Timestamp, gaps: &Gaps) -> Timestamp {
+        gaps.before(newest, self.feed.retention_ms).max(self.least_floor)
     }
 }
 
@@ -47,6 +47,12 @@ impl Derived {
     #[doc(hidden)]
     pub fn change_count(&self, keyspace: KeyspaceId) -> Option<u64> {
         self.feeds.get(&keyspace).map(|state| state.row_count)
+    }
+
+    /// Returns whether the feed of a keyspace has the new value of each string.
+    #[doc(hidden)]
+    pub fn has_feed_with_values(&self, keyspace: KeyspaceId) -> bool {
+        self.feeds.get(&keyspace).is_some_and(|state| state.feed.has_values)
     }
 
     /// The feed whose rows lie in a keyspace.
@@ -58,18 +64,19 @@ impl Derived {
     pub(super) fn floors(
         &self,
         newest: Timestamp,
+        gaps: &Gaps,
     ) -> impl Iterator<Item = (KeyspaceId, Timestamp)> {
-        self.feeds.values().map(move |state| (state.rows, state.floor(newest)))
+        self.feeds.values().map(move |state| (state.rows, state.floor(newest, gaps)))
     }
 
     /// Follows the feeds of a newer schema. A new one has missed all writes up to `newest`.
-    pub(super) fn follow_feeds(&mut self, schema: &Schema, newest: Timestamp) {
+    pub(super) fn follow_feeds(&mut self, schema: &Schema, newest: Timestamp, gaps: &Gaps) {
         let state = |(rows, keyspace, feed): (KeyspaceId, KeyspaceId, Feed)| {
             let old: Option<&FeedState> = self.feeds.get(&keyspace).filter(|old| old.rows == rows);
             let first: Timestamp =
                 if planted!(FeedFromTheBeginning) { Timestamp(0) } else { newest };
             let (least_floor, row_count) =
-                old.map_or((first, 0), |old| (old.floor(newest), old.row_count));
+                old.map_or((first, 0), |old| (old.floor(newest, gaps), old.row_count));
             (keyspace, FeedState { rows, feed, least_floor, row_count })
         };
         self.feeds = schema.feeds().map(state).collect();
@@ -125,7 +132,7 @@ impl Machine {
         let Some(state) = self.ledger.derived.feeds.get(&range.start.keyspace) else {
             return Ok(Answer::Refused(Feed::missing()));
         };
-        if from.mark() < state.floor(self.newest) && !planted!(FloorUnchecked) {
+        if from.mark() < state.floor(self.newest, &self.ledger.gaps) && !planted!(FloorUnchecked) {
             return Ok(Answer::Refused(too_old(from.mark())));
         }
         let (mark, end): (Timestamp, End) = self.mark(range);

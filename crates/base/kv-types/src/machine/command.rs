@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 use super::UnknownFormat;
 use super::local::work::LocalCommand;
 use crate::cluster::ClusterRecord;
+use crate::cluster_time::TimedRaise;
 use crate::codec::{self, CodecError};
 use crate::group::Configuration;
 use crate::id::{Address, Incarnation, NodeId, RequestId, ShardId, Timestamp};
@@ -118,10 +119,12 @@ pub enum Command {
     Local(Box<LocalCommand>),
     /// Replaces the schema, if this one has a higher version. Since level 2.
     Schema(Arc<Schema>),
+    /// [`Self::RaiseBound`] that may skip an outage ([`cluster_time`](crate::cluster_time)). Since level 4.
+    RaiseTime(TimedRaise),
 }
 
 /// Number of the last variant of [`Command`] in its encoding.
-const LAST_KIND: u8 = 16;
+const LAST_KIND: u8 = 17;
 
 /// The first bytes of an encoded [`Command::Configuration`]: the version, then the variant.
 const CONFIGURATION_PREFIX: [u8; 2] = [0, 3];
@@ -233,10 +236,11 @@ impl Command {
             | Self::Configuration(_)
             | Self::RaiseBound(_)
             | Self::RaiseWatermark { .. }
-            | Self::Prepare { .. }
-            | Self::Decide { .. }
             | Self::Finish { .. }
             | Self::Forget { .. } => FormatLevel::FIRST,
+            // Their leader has checked each script when it took the step, which spares decoding them again.
+            Self::Prepare { .. } | Self::Decide { .. } => FormatLevel::FIRST,
+            Self::RaiseTime(_) => FormatLevel::TIME_STEPS,
             Self::Level(level) => *level,
             Self::Update { op, .. } => op.level().max(FormatLevel::VALUES),
             Self::Sweep { .. } | Self::Local(_) => FormatLevel::VALUES,
@@ -302,15 +306,18 @@ mod tests {
 
     #[test]
     fn commands_of_later_versions_are_told_from_those_that_are_known() {
-        let last = Command::Schema(Arc::default()).encode();
+        let raise = Raise { unix_ms: 1, advance_max_ms: 1 };
+        let raise =
+            TimedRaise { raise, elapsed_ms: 1, agreed_ms: None, step_max_ms: 0, advance_to_ms: 0 };
+        let last = Command::RaiseTime(raise).encode();
         assert_eq!(last[..2], [0, LAST_KIND]);
         assert_eq!(Command::unknown_format(&last), None);
         assert_eq!(Command::unknown_format(&Command::Noop.encode()), None);
         let found = |payload: &[u8]| Command::unknown_format(payload).expect("is unknown").found;
         assert_eq!(found(&[1, 0]), "a command of version 2");
-        assert_eq!(found(&[0, LAST_KIND + 1]), "a command of kind 17");
+        assert_eq!(found(&[0, LAST_KIND + 1]), "a command of kind 18");
         let later = Command::Level(FormatLevel(FormatLevel::NEWEST.0 + 1)).encode();
-        assert!(found(&later).contains("level 4 is unknown"), "{}", found(&later));
+        assert!(found(&later).contains("level 5 is unknown"), "{}", found(&later));
         // An unknown command of the meta group.
         assert!(found(&[0, 2, 99]).starts_with("a command with an unknown part"));
     }

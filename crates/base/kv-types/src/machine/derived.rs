@@ -13,6 +13,7 @@ use bytes::{Buf as _, Bytes};
 use serde::{Deserialize, Serialize};
 
 use super::changes::FeedState;
+use super::gaps::Gaps;
 use crate::id::{KeyspaceId, Timestamp};
 use crate::index::{Build, Index, Schema, Shape, Source, has_null};
 use crate::op::Key;
@@ -241,8 +242,8 @@ impl Derived {
     }
 
     /// Follows a newer schema, behind the write at `newest`.
-    pub(super) fn follow(&mut self, schema: Arc<Schema>, newest: Timestamp) {
-        self.follow_feeds(&schema, newest);
+    pub(super) fn follow(&mut self, schema: Arc<Schema>, newest: Timestamp, gaps: &Gaps) {
+        self.follow_feeds(&schema, newest, gaps);
         let mut before: BTreeMap<u32, Progress> = core::mem::take(&mut self.progress);
         for Index { id, shape, .. } in schema.indexes() {
             let new = || Progress {

@@ -52,6 +52,16 @@ impl Digest<'_> {
             self.bytes(b"access");
             self.number(access.version);
         }
+        if let Some(time) = &ledger.time {
+            self.bytes(b"time");
+            self.number(time.lag_ms.unwrap_or(u64::MAX));
+            self.number(time.gains.last().map_or(0, |gain| gain.gained_ms));
+        }
+        if let Some(gap) = ledger.gaps.all().last() {
+            self.bytes(b"gaps");
+            self.number(gap.to_ms);
+            self.number(ledger.gaps.all().len() as u64);
+        }
     }
 
     fn outcome(&mut self, outcome: &Outcome) {

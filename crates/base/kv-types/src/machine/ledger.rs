@@ -13,9 +13,11 @@ use serde::{Deserialize, Serialize};
 
 use super::counts::KeyCounts;
 use super::derived::Derived;
+use super::gaps::Gaps;
 use crate::access::Access;
+use crate::cluster_time::TimeRecord;
 use crate::id::{KeyspaceId, Timestamp};
-use crate::keyspace::{Catalog, Setting, Usage};
+use crate::keyspace::{Catalog, HOLD_MS, Hold, Setting, Usage};
 use crate::zones::Zones;
 
 /// The longest time for which a large result waits for its client, who may have gone for good. A
@@ -61,6 +63,12 @@ pub(super) struct Ledger {
     /// In the meta group: the zones, once there was one. They are a part of their own, too.
     #[serde(skip)]
     pub(super) zones: Option<Arc<Zones>>,
+    /// In the meta group: the lag and the gains of cluster time, from level 4 on. They are a part of their own, too.
+    #[serde(skip)]
+    pub(super) time: Option<Arc<TimeRecord>>,
+    /// The periods that retention does not count, another part of their own.
+    #[serde(skip)]
+    pub(super) gaps: Gaps,
     /// The numbers of keys, another part of their own.
     #[serde(skip)]
     pub(super) counts: KeyCounts,
@@ -92,6 +100,11 @@ impl Ledger {
     pub(super) fn free(&mut self, keyspace: KeyspaceId, bytes: u64, at: Timestamp) {
         let newer = &mut self.freed.entry(keyspace).or_default().newer;
         *newer = (newer.0 + bytes, newer.1.max(at));
+    }
+
+    /// The first millisecond in which a hold keeps nothing.
+    pub(super) fn end_of(&self, hold: &Hold) -> u64 {
+        self.gaps.after(hold.renewed, HOLD_MS)
     }
 
     pub(super) fn retention_ms(&self, keyspace: KeyspaceId) -> Option<u64> {

@@ -33,12 +33,14 @@ mod derived;
 mod digest;
 mod examine;
 mod fetch;
+mod gaps;
 mod indexes;
 mod inspect;
 mod ledger;
 pub(crate) mod local;
 mod meta;
 mod query;
+mod quota;
 mod requests;
 mod retention;
 mod select;
@@ -58,9 +60,11 @@ use alloc::vec::Vec;
 
 pub use command::{Command, MetaCommand, configuration_in};
 pub use derived::Derived;
+pub use gaps::Gaps;
 pub use ledger::Tally;
 pub use local::{LocalCommand, LocalOutcome, LocalQuery, LocalSummary};
 pub use query::{Query, answer, look_up};
+pub use quota::FEED_BYTES_MAX;
 pub use retention::Summary;
 pub use sessions::{SESSIONS_PER_SHARD_MAX, SessionTable};
 pub use stored::{
@@ -81,9 +85,11 @@ pub use crate::wire::snapshot::{
 
 use crate::access::{Access, Extras};
 use crate::cluster::ClusterMap;
+use crate::cluster_time::TimeRecord;
 use crate::codec;
 use crate::group::Configuration;
 use crate::id::{KeyspaceId, LogId, SessionId, Timestamp};
+use crate::keyspace::Setting;
 use crate::level::FormatLevel;
 use crate::op::Key;
 use crate::storage::entry::Entry;
@@ -152,13 +158,17 @@ enum StoredPart<S, P, D, L> {
     KeyCounts(BTreeMap<KeyspaceId, u64>, Option<Key>),
     /// The zones, once there was one. This part follows `Ledger`.
     Zones(Arc<Zones>),
+    /// In the meta group: the record of cluster time, from level 4 on. This part follows `Ledger`.
+    Time(Arc<TimeRecord>),
+    /// The periods that retention does not count, once there was one. This part follows `Ledger`.
+    Gaps(Gaps),
 }
 
 /// The input of the hash for a small entry.
 const HASHED_BYTES_USUAL: usize = 1_024;
 
 /// Number of the last variant of [`StoredPart`] in its encoding.
-const LAST_PART: u8 = 10;
+const LAST_PART: u8 = 12;
 
 impl crate::tables::Prefetch for Machine {}
 
@@ -189,8 +199,11 @@ impl Machine {
         let counts = &self.ledger.counts;
         let counts = (self.level >= FormatLevel::KEY_COUNTS)
             .then(|| Part::KeyCounts(counts.stored.clone(), counts.uncounted.clone()));
+        let gaps = Some(&self.ledger.gaps).filter(|gaps| !gaps.all().is_empty());
         parts
             .chain(counts)
+            .chain(self.ledger.time.clone().map(Part::Time))
+            .chain(gaps.cloned().map(Part::Gaps))
             .chain(self.ledger.zones.clone().map(Part::Zones))
             .chain(self.local.clone().map(Part::Local))
             .chain(self.derived().map(Part::Derived))
@@ -240,6 +253,8 @@ impl Machine {
                 Part::Local(stored) => local = Some(stored),
                 Part::Derived(stored) => ledger.derived = *stored,
                 Part::Zones(stored) => ledger.zones = Some(stored),
+                Part::Time(stored) => ledger.time = Some(stored),
+                Part::Gaps(stored) => ledger.gaps = stored,
                 Part::Access(stored) => ledger.access = Some(stored),
                 Part::KeyCounts(stored, uncounted) => {
                     (ledger.counts.stored, ledger.counts.uncounted) = (stored, uncounted);
@@ -399,7 +414,17 @@ impl Machine {
             Command::RaiseBound(raise) => {
                 let before = self.bound;
                 self.bound = raise.apply(before);
+                // Its proposer has not measured the lag, so the next raise must not take a difference for an outage.
+                if let Some(time) = &mut self.ledger.time {
+                    Arc::make_mut(time).lag_ms = None;
+                }
                 (WriteBatch::default(), Outcome::BoundRaised { before, bound: self.bound })
+            }
+            Command::RaiseTime(raise) => {
+                let time = Arc::make_mut(self.ledger.time.get_or_insert_default());
+                let (before, bound) = time.apply(&raise, self.bound);
+                self.bound = bound;
+                (WriteBatch::default(), Outcome::BoundRaised { before, bound })
             }
             Command::RaiseWatermark { watermark } => {
                 self.watermark = self.watermark.max(watermark);
@@ -468,13 +493,19 @@ impl Machine {
             (Query::Select(select, _), _) => select::answer(view, &self.ledger.derived, select, at),
             (Query::Changes(question), _) => self.changes(view, question),
             (Query::Inspect(inspection, _), _) => self.inspect(view, inspection, at),
-            (Query::Run(run), _) => query::try_out(view, run, at, self.level),
+            (Query::Run(run), _) => {
+                let keyspace = self.ledger.catalog.get(run.key.keyspace);
+                let default_ttl_ms = keyspace.and_then(|it| it.setting(Setting::DefaultTtlMs));
+                query::try_out(view, run, at, self.level, default_ttl_ms)
+            }
+            (Query::Quotas(writes), _) => self.check_quotas(view, writes),
             _ => answer(view, query, at),
         }
     }
 
     fn advance_to(&mut self, commit_ts: Timestamp) {
         assert!(commit_ts > self.newest, "a shard's writes come in the order of their timestamps");
+        self.note_gap(commit_ts);
         self.newest = commit_ts;
     }
 

@@ -23,6 +23,7 @@ use crate::index::Select;
 use crate::level::FormatLevel;
 use crate::op::{Direction, Found, Key, KeyRange, Page, PageLimit, Row, Value};
 use crate::read::{Answer, Fetch, Inspection, Lookup, Run};
+use crate::txn::TxnWrite;
 use crate::values::{Datum, Head, Kind, Op, Slot, Trial, ValueError};
 
 /// A question about the keys of one shard.
@@ -69,6 +70,9 @@ pub enum Query {
     /// The same index read on several shards, each with the entry that it must have applied. The store answers with
     /// [`Answer::Pages`], and skips a missing shard.
     Selects(Box<Select>, Vec<Option<(ShardId, LogIndex)>>),
+    /// Whether the size limits of their keyspaces have room for the writes of a transaction, for the machine. The answer
+    /// is [`Answer::Refused`] if not.
+    Quotas(Vec<TxnWrite>),
 }
 
 impl From<Box<Select>> for Query {
@@ -99,9 +103,11 @@ impl Query {
             (&range.start, range.end.as_ref().map_or(Bound::Unbounded, Bound::Excluded))
         }
         match self {
-            Self::Local(_) | Self::Fetch(_) | Self::Gets(_) | Self::Selects(..) => {
-                (&FIRST, Bound::Unbounded)
-            }
+            Self::Local(_)
+            | Self::Fetch(_)
+            | Self::Gets(_)
+            | Self::Selects(..)
+            | Self::Quotas(_) => (&FIRST, Bound::Unbounded),
             Self::Get { key } => (key, Bound::Included(key)),
             Self::Run(run) => (&run.key, Bound::Included(&run.key)),
             Self::Scan { range, .. } | Self::List { range, .. } => of_range(range),
@@ -130,8 +136,9 @@ pub fn answer<V: ReadView>(view: &V, query: &Query, at: Timestamp) -> Result<Ans
         | Query::Changes(_)
         | Query::Inspect(..)
         | Query::Selects(..)
+        | Query::Quotas(_)
         | Query::Gets(_) => Ok(Answer::Refused(ValueError::broken())),
-        Query::Run(run) => try_out(view, run, at, FormatLevel::FIRST),
+        Query::Run(run) => try_out(view, run, at, FormatLevel::FIRST, None),
         Query::Fetch(fetch) => Ok(Answer::Fetched(fetch::answer(view, fetch)?.into())),
         Query::List { range, limit, string_bytes_max, direction } => {
             let page = match direction {
@@ -219,6 +226,7 @@ pub(super) fn try_out<V: ReadView>(
     run: &Run,
     at: Timestamp,
     level: FormatLevel,
+    default_ttl_ms: Option<u64>,
 ) -> Result<Answer, V::Error> {
     let Run { key, earlier, ops, moment } = run;
     let (version, head) = view.newest(key, at)?.unwrap_or_default();
@@ -230,6 +238,7 @@ pub(super) fn try_out<V: ReadView>(
         {
             Ok(mut slot) => {
                 slot.version = version;
+                slot.default_ttl_ms = default_ttl_ms;
                 let mut trial: Trial = slot.try_out(ops, *moment);
                 let tried = slot.fill_in(&mut trial).map(|()| Answer::Tried(trial.into()));
                 tried.map_or_else(Answer::Refused, |tried| tried.until(slot.until()))

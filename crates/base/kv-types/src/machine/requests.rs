@@ -160,14 +160,14 @@ impl Machine {
         match self.map {
             _ if schema.version <= derived.schema.version => {}
             Some(_) => derived.schema = schema,
-            None => derived.follow(schema, self.newest),
+            None => derived.follow(schema, self.newest, &self.ledger.gaps),
         }
     }
 
     /// Removes the rows of forgotten and old results, as soon as there is a timestamp above theirs.
     pub(super) fn remove_stale_results(&mut self, batch: &mut WriteBatch) {
         let (ledger, version) = (&mut self.ledger, self.newest);
-        let is_old = |at: &&Timestamp| at.millis() + RESULT_MS_MAX <= version.millis();
+        let is_old = |at: &&Timestamp| ledger.gaps.after(**at, RESULT_MS_MAX) <= version.millis();
         ledger.stale_results.extend(ledger.results.keys().take_while(is_old).take(OLD_RESULTS_MAX));
         ledger.stale_results.append(&mut self.sessions.forgotten_rows);
         for at in mem::take(&mut ledger.stale_results) {

@@ -10,9 +10,11 @@ use bytes::{Buf as _, Bytes};
 
 use super::Machine;
 use super::derived::Derived;
+use super::gaps::{Gap, Gaps};
 use super::ledger::{Freed, Ledger, RESULT_MS_MAX};
 use super::local::LocalSummary;
 use crate::access::Access;
+use crate::cluster_time::TimeRecord;
 use crate::id::{KeyspaceId, Timestamp};
 use crate::keyspace::{Catalog, Hold, Usage};
 use crate::level::FormatLevel;
@@ -46,6 +48,10 @@ pub struct Summary {
     pub expired: super::ledger::Tally,
     /// In the meta group: the zones, once there was one.
     pub zones: Option<Arc<Zones>>,
+    /// In the meta group: the record of cluster time, from level 4 on.
+    pub time: Option<Arc<TimeRecord>>,
+    /// The periods that retention does not count.
+    pub gaps: Gaps,
 }
 
 impl Machine {
@@ -60,19 +66,20 @@ impl Machine {
         let ledger = &self.ledger;
         let mut due_ms =
             (ledger.due_count > 0).then(|| (&ledger.due_from[..]).try_get_u64().unwrap_or(0));
-        let oldest_result = ledger.results.keys().next().map(|at| at.millis() + RESULT_MS_MAX);
+        let oldest_result =
+            ledger.results.keys().next().map(|at| ledger.gaps.after(*at, RESULT_MS_MAX));
         due_ms = due_ms.into_iter().chain(oldest_result).min();
         let mut awaits_watermark = false;
         for (keyspace, Freed { older, newer }) in &ledger.freed {
             let since = if older.0 > 0 { older.1 } else { newer.1 };
             // No sweep frees what a hold keeps.
-            let keeps = |hold: &&Hold| {
-                hold.from < since && hold.lasts_at(self.newest) && !planted!(SweepsUnderHold)
-            };
+            let keeps =
+                |hold: &&Hold| hold.from < since && self.lasts(hold) && !planted!(SweepsUnderHold);
             let held_until: Option<u64> =
-                ledger.catalog.holds.iter().filter(keeps).map(Hold::end_ms).max();
-            let end =
-                |ms: u64| since.millis() + if planted!(SweepsInRetention) { 0 } else { ms + 1 };
+                ledger.catalog.holds.iter().filter(keeps).map(|hold| ledger.end_of(hold)).max();
+            let end = |ms: u64| {
+                ledger.gaps.after(since, if planted!(SweepsInRetention) { 0 } else { ms + 1 })
+            };
             let kept_until: Option<u64> = ledger.retention_ms(*keyspace).map(end);
             match kept_until.max(held_until) {
                 _ if older.0 + newer.0 < FREED_BYTES_MIN => {}
@@ -96,7 +103,23 @@ impl Machine {
             derived: self.derived(),
             access: ledger.access.clone(),
             zones: ledger.zones.clone(),
+            time: ledger.time.clone(),
+            gaps: ledger.gaps.clone(),
         })
+    }
+
+    fn lasts(&self, hold: &Hold) -> bool {
+        self.newest.millis() < self.ledger.end_of(hold)
+    }
+
+    /// Remembers the gap before the next write, if there is one.
+    pub(super) fn note_gap(&mut self, commit_ts: Timestamp) {
+        let gap = Gap::between(self.newest, commit_ts);
+        let Some(gap) = gap.filter(|_| self.level >= FormatLevel::TIME_STEPS) else { return };
+        let floors = self.other_watermarks().into_iter().map(|(_, floor)| floor);
+        let oldest_result = self.ledger.gaps.before(self.newest, RESULT_MS_MAX);
+        let needed_from = floors.fold(self.watermark().min(oldest_result), Timestamp::min);
+        self.ledger.gaps.add(gap, needed_from);
     }
 
     pub(super) fn derived(&self) -> Option<Box<Derived>> {
@@ -113,10 +136,10 @@ impl Machine {
 
     /// The timestamp from which on the store keeps the versions of a keyspace.
     pub(super) fn kept_from(&self, keyspace: KeyspaceId) -> Timestamp {
-        let own = |ms: u64| Timestamp::at_millis(self.newest.millis().saturating_sub(ms));
+        let own = |ms: u64| self.ledger.gaps.before(self.newest, ms);
         let floor = self.ledger.floors.get(&keyspace).copied().unwrap_or_default();
         let retained = self.ledger.retention_ms(keyspace).map_or(self.watermark, own);
-        let lasts = |hold: &&Hold| hold.lasts_at(self.newest) && !planted!(HoldIgnored);
+        let lasts = |hold: &&Hold| self.lasts(hold) && !planted!(HoldIgnored);
         let holds = self.ledger.catalog.holds.iter().filter(lasts);
         holds.fold(retained, |oldest, hold| oldest.min(hold.from)).max(floor)
     }
@@ -132,7 +155,7 @@ impl Machine {
         let indexes = self.ledger.derived.schema.indexes();
         let indexes = indexes
             .map(|it| (KeyspaceId::of_index(it.id), self.kept_from(it.shape.prefix.keyspace)));
-        let feeds = self.ledger.derived.floors(self.newest);
+        let feeds = self.ledger.derived.floors(self.newest, &self.ledger.gaps);
         named.chain(indexes).chain(feeds).chain(own.map(|id| (id, self.newest))).collect()
     }
 

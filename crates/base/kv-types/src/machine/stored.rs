@@ -198,7 +198,7 @@ pub fn unknown_value(stored: &[u8]) -> Option<UnknownFormat> {
         let tags = Bytes::copy_from_slice(&record[..record.len().min(128)]);
         return (Record::decode(tags) == Err(Flaw::Unknown)).then(|| UnknownFormat {
             found: "a value with an unknown tag or type".into(),
-            known: "those of level 1".into(),
+            known: "those of level 4".into(),
         });
     }
     let kind = stored.first().filter(|kind| **kind > RECORD)?;

@@ -205,6 +205,7 @@ impl Machine {
         commit_ts: Timestamp,
         writes: Vec<TxnWrite>,
     ) -> Result<WriteBatch, V::Error> {
+        self.note_gap(commit_ts);
         self.newest = self.newest.max(commit_ts);
         // A client may send several writes of one key. The last one counts, because a key has one
         // value at one timestamp.

@@ -20,8 +20,8 @@ use crate::op::{Found, Key, KeyRange, PageLimit, Value, WriteOp, WriteResult};
 use crate::revision::{self, Header};
 use crate::txn::TxnWrite;
 use crate::values::{
-    Datum, Done, Kind, Lifetime, Moment, Output, Saved, Slot, Subtree, ValueError, WORK_MAX,
-    node_key,
+    Datum, Done, Kind, Lifetime, Moment, Output, Saved, Script, Slot, Subtree, ValueError,
+    WORK_MAX, node_key,
 };
 
 /// An allowance for what a row takes in a store beside its key and value.
@@ -130,21 +130,11 @@ impl<'a, V: ReadView> Writer<'a, V> {
     /// Carries out a write of a transaction to `key`. A script has run on the same value before, so it
     /// fails only if its client is faulty; the key then stays as it is.
     pub(super) fn commit(&mut self, key: Key, write: TxnWrite) -> Result<(), V::Error> {
-        let now = Moment::from(self.commit_ts);
-        if key == write.key {
-            let change = |slot: &mut Slot<'_>, _| {
-                slot.clear();
-                write
-                    .value
-                    .map_or(Ok(()), |Value::String(value)| slot.replace(value, Lifetime::Default))
-            };
-            return self.write(key, now, change).map(drop);
-        }
-        let script = write.script().unwrap_or_default();
-        let first = script.steps.first().filter(|_| !planted!(ScriptAtCommitTime));
-        let change =
-            |slot: &mut Slot<'_>, _| slot.replay(&script).and_then(|()| slot.count_string());
-        self.write(key, first.map_or(now, |(moment, _)| *moment), change).map(drop)
+        let script: Option<Script> = (key != write.key).then(|| write.script().unwrap_or_default());
+        let first = script.as_ref().and_then(|script| script.steps.first());
+        let first = first.filter(|_| !planted!(ScriptAtCommitTime));
+        let moment: Moment = first.map_or_else(|| self.commit_ts.into(), |(moment, _)| *moment);
+        self.write(key, moment, |slot, _| slot.commit(write.value, script.as_ref())).map(drop)
     }
 
     /// Lets `change` work on a key, whose version it gets, and stores the result unless it fails.
@@ -183,6 +173,7 @@ impl<'a, V: ReadView> Writer<'a, V> {
                 let used: Option<u64> =
                     indexed.as_ref().and_then(|_| self.ledger.usage.get(&key.keyspace).copied());
                 self.account(&key, &mut slot, Moment { at: self.commit_ts, ..moment })?;
+                slot.settle_attachment(self.commit_ts, self.source == Source::Sweep);
                 let operations: Option<Vec<Operation>> = slot.take_journal();
                 let saved = slot.save(&mut self.ledger.last_generation)?;
                 if let Some(old) = indexed {
@@ -212,8 +203,7 @@ impl<'a, V: ReadView> Writer<'a, V> {
     /// Applies the settings of a named keyspace.
     fn account(&mut self, key: &Key, slot: &mut Slot<'_>, now: Moment) -> Result<(), ValueError> {
         let Some(keyspace) = self.ledger.catalog.get(key.keyspace) else { return Ok(()) };
-        let [old, new] =
-            slot.sizes().map(|size| size.map_or(0, |size| size + key.bytes.len() as u64));
+        let [old, new] = slot.sizes_with(key);
         let used = self.ledger.usage.entry(key.keyspace).or_default();
         let bytes = (*used + new).saturating_sub(old);
         if new > old && self.source == Source::Request {

@@ -16,7 +16,7 @@ use super::report::{
 };
 use super::sightings::{Sighting, Sightings};
 use super::words::{listed, time};
-use crate::availability::few_copies;
+use crate::availability::few_copies_with_zones;
 use crate::id::{NodeId, ShardId};
 use crate::status::Status;
 use crate::tables::SortedMap;
@@ -136,6 +136,7 @@ pub(super) fn of(all: &Sightings) -> Vec<Finding> {
                 found.feeds(status.node, report);
                 found.load(status.node, report);
                 found.demotion(status.node, report);
+                found.cluster_time(report);
                 found.clock(member.node, all.clock_offset_ms(member).unwrap_or(0));
             }
             Err(error) => found.absence(member, error, running.contains(&member.node)),
@@ -418,6 +419,12 @@ impl Findings {
         }
     }
 
+    fn cluster_time(&mut self, report: &Report) {
+        if let Some(problem) = report.time.and_then(|time| time.problem()) {
+            self.add((Warning, Topic::Clock), &[], problem.to_string(), problem.advice());
+        }
+    }
+
     fn links(&mut self, all: &Sightings, running: &BTreeSet<NodeId>) {
         // The worse side speaks for a pair. Links to a member that is down are no news.
         let mut pairs: SortedMap<[NodeId; 2], (u64, u64)> = SortedMap::new();
@@ -475,7 +482,7 @@ impl Findings {
                 self.add(kind, &[], format!("{state} {}", listed(shards)), advice);
             }
         }
-        if let Some(few) = few_copies(&all.map) {
+        if let Some(few) = few_copies_with_zones(&all.map, all.zones()) {
             let text =
                 format!("the loss of any node stops {}: too few replicas", listed(few.shards));
             self.add((Warning, Topic::Quorum), &[], text, &(few.remedy.to_string() + "."));

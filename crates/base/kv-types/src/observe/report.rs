@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use super::histogram::{Histogram, add_each};
 use super::kinds::Ending;
+use crate::cluster_time::TimeHealth;
 use crate::id::{Address, NodeId, ShardId};
 use crate::index::{Build, Index, SchemaView};
 use crate::zones::Zones;
@@ -84,6 +85,9 @@ pub struct Report {
     /// The zones as far as the node knows them; none if there never was one.
     #[serde(skip_serializing_if = "is_default")]
     pub zones: Option<Zones>,
+    /// At the leader of the meta group: the state of cluster time.
+    #[serde(skip_serializing_if = "is_default")]
+    pub time: Option<TimeHealth>,
 }
 
 /// The leadership transfer of a node that responded much more slowly than a peer.

@@ -8,6 +8,7 @@
 //! The caller supplies the reachable nodes, which are a guess. So the results are only advice.
 
 use alloc::collections::BTreeSet;
+use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use core::fmt;
@@ -16,6 +17,7 @@ use core::time::Duration;
 use crate::cluster::{ClusterMap, MetaError, ShardEntry};
 use crate::id::{NodeId, ShardId};
 use crate::topology::plan::{self, Change, Move};
+use crate::zones::Zones;
 
 /// The silence after which a node counts as unreachable: three times the interval at which the meta
 /// leader sends messages.
@@ -81,16 +83,26 @@ pub enum Remedy {
     Nodes(usize),
     /// The cluster is to have no more than this number of copies.
     Count(u32),
+    /// This number of members need a zone, without which they get no replicas.
+    Zones(usize),
 }
 
 /// The shards with fewer than [`COPIES_MIN`] copies; none if there are no such shards.
 pub fn few_copies(map: &ClusterMap) -> Option<FewCopies> {
+    few_copies_with_zones(map, None)
+}
+
+/// [`few_copies`] for a cluster that may have zones.
+pub fn few_copies_with_zones(map: &ClusterMap, zones: Option<&Zones>) -> Option<FewCopies> {
     let few = map.shards.iter().filter(|entry| copies(entry) < COPIES_MIN);
     let least = few.clone().map(copies).min()?;
     let missing = COPIES_MIN.saturating_sub(map.active().count());
+    let usable_count =
+        map.active().filter(|node| zones.is_none_or(|it| it.can_place(*node))).count();
     let remedy = match map.replica_count {
         count if (count as usize) < COPIES_MIN => Remedy::Count(count),
         _ if missing > 0 => Remedy::Nodes(missing),
+        _ if usable_count < COPIES_MIN => Remedy::Zones(COPIES_MIN - usable_count),
         _ => Remedy::Wait,
     };
     let shards = few.map(|entry| entry.shard).collect();
@@ -120,6 +132,11 @@ impl fmt::Display for Remedy {
                  --join MEMBER)",
                 plural(*count, "node has", "nodes have")
             ),
+            Self::Zones(count) => write!(
+                f,
+                "There will be {COPIES_MIN} replicas as soon as {count} more {} a zone (kv cluster set-zone NODE ZONE)",
+                plural(*count, "node has", "nodes have")
+            ),
             Self::Count(count) => write!(
                 f,
                 "The cluster is configured to keep {count} {} of each shard; raise the replication factor \
@@ -146,6 +163,33 @@ pub fn lost_with(map: &ClusterMap, node: NodeId, reachable: &BTreeSet<NodeId>) -
         is_needed(&entry.voters) || is_needed(&entry.outgoing)
     });
     lost.map(|entry| entry.shard).collect()
+}
+
+/// The objection to a removal that gives up replicas although enough members remain, because those have no zone.
+pub fn replicas_given_up(
+    map: &ClusterMap,
+    zones: &Zones,
+    change: Change,
+    moves: &[Move],
+) -> Option<String> {
+    let leaving = match change {
+        Change::Add => return None,
+        Change::Remove { id } | Change::Replace { old: id, .. } => id,
+    };
+    let unusable: Vec<NodeId> =
+        map.active().filter(|node| *node != leaving && !zones.can_place(*node)).collect();
+    let shrinking = moves.iter().filter(|step| step.to.len() < step.from.len());
+    let fewest = shrinking.map(|step| step.to.len()).min()?;
+    let is_loss = fewest < map.replica_count as usize && !unusable.is_empty();
+    is_loss.then(|| {
+        format!(
+            "without {leaving}, shards would have {fewest} instead of {} replicas, because {} {} no zone; set it \
+             with 'kv cluster set-zone NODE ZONE' first, or accept fewer replicas with --force",
+            map.replica_count,
+            names(&unusable),
+            plural(unusable.len(), "has", "have")
+        )
+    })
 }
 
 /// The reason for which a change of members should not begin.

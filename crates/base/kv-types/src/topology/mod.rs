@@ -2,6 +2,7 @@
 
 pub mod availability;
 pub mod cluster;
+pub mod cluster_time;
 pub mod gossip;
 pub mod group;
 pub mod oracle;

@@ -57,6 +57,11 @@ impl Zones {
         self.members.get(&node).map(String::as_str)
     }
 
+    /// Returns whether placement can give a member replicas.
+    pub fn can_place(&self, node: NodeId) -> bool {
+        !self.is_enforced || self.members.contains_key(&node)
+    }
+
     /// Returns whether a member is in the preferred zone.
     pub fn is_preferred(&self, node: NodeId) -> bool {
         self.preferred.is_some() && self.of(node) == self.preferred.as_deref()

@@ -10,6 +10,7 @@ use super::refusal::Refusal;
 use super::txn_step::TxnStep;
 use crate::access::AccessView;
 use crate::cluster::{ClusterMap, ClusterRecord};
+use crate::cluster_time::ClusterTime;
 use crate::id::{
     Address, ClusterId, Epoch, Incarnation, NodeId, RequestId, SessionId, ShardId, Timestamp,
 };
@@ -307,6 +308,8 @@ pub enum ClientRequest {
     },
     /// [`Self::Txn`] with all of its options. Since version 12.
     TxnWith(Box<TxnStep>),
+    /// Cluster time and the wall clocks, from the leader of the meta group. Since version 12.
+    Time,
 }
 
 /// Freshness that the answer of a replica must have.
@@ -508,6 +511,17 @@ pub enum AdminRequest {
     },
     /// Change the zones, at the leader of the meta group. Since version 11.
     Zones(ZoneChange),
+    /// Step cluster time forward to the time on which the nodes' clocks agree, at the leader of the meta group. Keys
+    /// that were written while it lagged lose that much of their TTLs. Since version 12.
+    StepTime,
+    /// Make all later timestamps higher than any that another cluster can have issued, at the leader of the meta group.
+    /// Since version 12.
+    AdvanceTime {
+        /// The last timestamp that is known of the other cluster.
+        past: Timestamp,
+        /// True to do this even if that is far ahead of the clocks.
+        force: bool,
+    },
 }
 
 impl AdminRequest {
@@ -520,6 +534,8 @@ impl AdminRequest {
             | Self::ReplaceNode { .. }
             | Self::Upgrade
             | Self::Zones(_)
+            | Self::StepTime
+            | Self::AdvanceTime { .. }
             | Self::SetReplicas { .. } => true,
             Self::TransferLeader { .. } | Self::Plan { .. } | Self::Join { .. } => false,
         }
@@ -649,6 +665,8 @@ pub enum ClientReply {
     /// Answer to `SelectMany`, in the order of its shards. A shard without a page, also one beyond the end of the list,
     /// was skipped and must be asked alone. Since version 12.
     Pages(Vec<Option<Page>>),
+    /// Answer to `Time`. Since version 12.
+    Time(Box<ClusterTime>),
 }
 
 /// A node that has become a member.

@@ -201,6 +201,8 @@ impl Refusal {
     pub const LIMITED: u16 = 11;
     /// The name of a zone is invalid, unknown, or contradicts the node's own setting.
     pub const WRONG_ZONE: u16 = 12;
+    /// Code: the clocks do not confirm the time to which cluster time was to step.
+    pub const DOUBTFUL_TIME: u16 = 13;
 
     /// Returns whether the caller lacks a right or a login.
     pub fn is_denial(&self) -> bool {

@@ -22,7 +22,7 @@ use crate::id::NodeId;
 use crate::keyspace::KeyspaceChange;
 use crate::level::FormatLevel;
 use crate::op::WriteResult;
-use crate::values::{Datum, ErrorKind};
+use crate::values::{Datum, ErrorKind, Op};
 
 /// The first version, which clients and nodes of the first release speak. It is served for ever.
 pub const VERSION_FIRST: u8 = 8;
@@ -40,6 +40,8 @@ pub const VERSION_PROBES: u8 = 11;
 pub(super) const VERSION_BATCHES: u8 = 11;
 /// The version that adds the requests that save round trips in transactions and index lookups.
 pub(super) const VERSION_FEWER_ROUNDS: u8 = 12;
+/// The version that adds the state of cluster time, and the operations of level 4.
+const VERSION_TIME: u8 = 12;
 /// The newest version that this program speaks.
 pub const VERSION_NEWEST: u8 = 12;
 
@@ -47,7 +49,7 @@ pub const VERSION_NEWEST: u8 = 12;
 fn version_of(level: FormatLevel) -> u8 {
     // The length is part of the type, so a new level does not compile without its version.
     const VERSIONS: [u8; FormatLevel::NEWEST.0 as usize + 1] =
-        [VERSION_FIRST, VERSION_LEVELS, VERSION_RUNS, VERSION_ACCESS_EXTRAS];
+        [VERSION_FIRST, VERSION_LEVELS, VERSION_RUNS, VERSION_ACCESS_EXTRAS, VERSION_TIME];
     VERSIONS[level.min(FormatLevel::NEWEST).0 as usize]
 }
 
@@ -62,6 +64,7 @@ impl AdminRequest {
             | Self::Join { .. } => VERSION_FIRST,
             Self::Upgrade | Self::SetReplicas { .. } => VERSION_LEVELS,
             Self::Zones(_) => version_of(FormatLevel::ZONES),
+            Self::StepTime | Self::AdvanceTime { .. } => version_of(FormatLevel::TIME_STEPS),
         }
     }
 }
@@ -75,7 +78,7 @@ impl TxnRequest {
             | Self::Prepare { .. }
             | Self::Commit { .. }
             | Self::Scan { .. } => VERSION_FIRST,
-            Self::Run(_) => VERSION_LEVELS,
+            Self::Run(run) => version_of(run.level()),
             Self::Fetch(_) => VERSION_RUNS,
             Self::Select(select) => version_of(select.level()),
             Self::Confirm => VERSION_FEWER_ROUNDS,
@@ -95,11 +98,11 @@ impl ClientRequest {
             Self::ReadMany { .. } | Self::Inspect { .. } => VERSION_BATCHES,
             Self::SelectMany { select, .. } => version_of(select.level()).max(VERSION_FEWER_ROUNDS),
             Self::Write { op, .. } => version_of(op.level()),
-            Self::Run { .. }
-            | Self::Keyspaces
-            | Self::ListAt { .. }
-            | Self::Eventual(_)
-            | Self::Meeting { .. } => VERSION_LEVELS,
+            Self::Run { op, .. } => version_of(op.level()),
+            Self::Time => VERSION_TIME,
+            Self::Keyspaces | Self::ListAt { .. } | Self::Eventual(_) | Self::Meeting { .. } => {
+                VERSION_LEVELS
+            }
             Self::ChangeKeyspace { change, .. } => version_of(change.level()),
             Self::Map
             | Self::OpenSession { .. }
@@ -115,6 +118,19 @@ impl ClientRequest {
         }
     }
 
+    /// The operations that the request tries on a key.
+    #[expect(clippy::wildcard_enum_match_arm, reason = "the others have no such operations")]
+    fn ops_mut(&mut self) -> &mut [Op] {
+        let step: &mut TxnRequest = match self {
+            Self::Run { op, .. } => return core::slice::from_mut(op),
+            Self::Txn { step, .. } => step,
+            Self::TxnUntil { step, .. } | Self::TxnChecked { step, .. } => step,
+            Self::TxnWith(with) => &mut with.step,
+            _ => return &mut [],
+        };
+        if let TxnRequest::Run(run) = step { &mut run.ops } else { &mut [] }
+    }
+
     /// Returns whether a node that speaks `version` knows the request.
     pub fn is_known_to(&self, version: u8) -> bool {
         self.since() <= version
@@ -124,9 +140,15 @@ impl ClientRequest {
     ///
     /// # Errors
     /// The refusal that such a node would answer if it could.
-    pub fn for_version(self, version: u8) -> Result<Self, Refusal> {
+    pub fn for_version(mut self, version: u8) -> Result<Self, Refusal> {
+        if version < VERSION_TIME {
+            self.ops_mut().iter_mut().for_each(Op::downgrade);
+        }
         if self.since() <= version {
             return Ok(self);
+        }
+        if self == Self::Time {
+            return Ok(Self::Timestamp);
         }
         if let Self::TxnWith(with) = self {
             return with.without_hints().for_version(version);
@@ -176,6 +198,7 @@ impl ClientReply {
             Self::Txn(TxnReply::FetchedAt { .. }) => version_of(FormatLevel::CHUNKS),
             Self::ReadMany(_) => VERSION_BATCHES,
             Self::Pages(_) => VERSION_FEWER_ROUNDS,
+            Self::Time(_) => VERSION_TIME,
             Self::Txn(TxnReply::Fetched { .. } | TxnReply::Busy) => VERSION_RUNS,
             Self::Written(WriteResult::Done(_))
             | Self::Txn(TxnReply::Tried { .. })

@@ -3,9 +3,12 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use kv_router::Call;
+use kv_task::{answer, join_all};
 use kv_transfer::rdb::{self, Dump, Event, Stop, Version};
 use kv_transfer::record::Item;
-use kv_transfer::{moment, operations};
+use kv_transfer::{KEEP_PERSISTENT, moment, operations};
+use kv_types::id::KeyspaceId;
 use kv_types::op::Key;
 use kv_types::planted;
 use kv_types::txn::{OPERATIONS_MAX, WRITE_BYTES_MAX};
@@ -25,6 +28,9 @@ use crate::results::{Contents as _, Description};
 
 const SAME: &str = "source and destination objects are the same";
 const TOO_LARGE: &str = "the value exceeds the transaction limit of 16 MiB";
+const STICKY: &str = "a key with a sticky lease cannot be moved; copy it, or replace it first";
+/// The keys that are described at a time.
+const READS_MAX: usize = 64;
 const BAD_PAYLOAD: &str = "DUMP payload version or checksum are wrong";
 
 /// The items of a value.
@@ -79,20 +85,49 @@ fn replacement(items: Vec<Item>, end: Option<Expiry>) -> Vec<Op> {
     [Op::Key(KeyOp::Delete)].into_iter().chain(operations(items, None)).chain(end).collect()
 }
 
-/// The operations that replace any value by that of a key.
-async fn contents(cx: &mut Cx, key: &Key, kind: Kind) -> Result<Vec<Op>> {
+/// The operations that replace any value in the keyspace `target` by that of a key, with its TTL or without any.
+async fn contents(cx: &mut Cx, key: &Key, kind: Kind, target: KeyspaceId) -> Result<Vec<Op>> {
     let end: Option<u64> = cx.int(key, Op::Key(KeyOp::ExpiresAt)).await?.try_into().ok();
-    Ok(replacement(items(cx, key, kind).await?, end.map(Expiry::At)))
+    let mut ops = replacement(items(cx, key, kind).await?, end.map(Expiry::At));
+    planted!(CopyTakesDefaultTtl, return Ok(ops));
+    if end.is_none() && target != KeyspaceId::DEFAULT {
+        ops.extend(KEEP_PERSISTENT);
+    }
+    Ok(ops)
+}
+
+/// Rejects locked keys with a sticky lease. The lease knows them by name, and their moved values would outlive it.
+async fn check_movable(cx: &Cx, keys: &[&Key]) -> Result<()> {
+    for part in keys.chunks(READS_MAX) {
+        // A draft does not show the mark, so the leader is asked. No other client can change it meanwhile.
+        let describe = |key: &&Key| {
+            let op = Op::Key(KeyOp::DescribeAttachment).into();
+            cx.alone(Call::Run { key: Key::clone(key), op, at: None })
+        };
+        for reply in join_all(part.iter().map(describe).collect()).await {
+            let key = answer::description(&answer::done(reply?).result?);
+            ensure(!key.is_some_and(|key| key.is_sticky), STICKY)?;
+        }
+    }
+    Ok(())
 }
 
 /// Copies a value. Returns whether it did; none if the source does not exist.
-async fn transfer(cx: &mut Cx, keys: [&Key; 2], replaces: bool) -> Result<Option<bool>> {
+async fn transfer(
+    cx: &mut Cx,
+    keys: [&Key; 2],
+    replaces: bool,
+    is_move: bool,
+) -> Result<Option<bool>> {
     let [source, target] = keys;
     let is_only_command: bool = cx.is_alone();
     cx.begin(vec![source.clone(), target.clone()]).await?;
     let Some(kind) = cx.kind(source).await? else { return Ok(None) };
     if source == target || (!replaces && cx.kind(target).await?.is_some()) {
         return Ok(Some(false));
+    }
+    if is_move {
+        check_movable(cx, &[source]).await?;
     }
     // A field keeps its expiry time, so it is gone from the copy whenever it is gone from the source. Only the end of
     // the whole key matters, which reading its type has noted. But a later command of the same transaction could see
@@ -101,7 +136,7 @@ async fn transfer(cx: &mut Cx, keys: [&Key; 2], replaces: bool) -> Result<Option
     if ignores_expiry {
         cx.ignore_expiry(true).await?;
     }
-    let ops = contents(cx, source, kind).await?;
+    let ops = contents(cx, source, kind, target.keyspace).await?;
     if ignores_expiry {
         cx.ignore_expiry(false).await?;
     }
@@ -109,7 +144,7 @@ async fn transfer(cx: &mut Cx, keys: [&Key; 2], replaces: bool) -> Result<Option
 }
 
 async fn transfer_and_remove(cx: &mut Cx, keys: [&Key; 2], replaces: bool) -> Result<Option<bool>> {
-    let is_copied = transfer(cx, keys, replaces).await?;
+    let is_copied = transfer(cx, keys, replaces, true).await?;
     if is_copied == Some(true) {
         cx.run(keys[0], Op::Key(KeyOp::Delete)).await?;
     }
@@ -134,7 +169,7 @@ pub(super) async fn copy(cx: &mut Cx, mut args: Args) -> Result {
         }
     }
     ensure(source != target, SAME)?;
-    Ok(transfer(cx, [&source, &target], replaces).await?.unwrap_or(false).into())
+    Ok(transfer(cx, [&source, &target], replaces, false).await?.unwrap_or(false).into())
 }
 
 pub(super) async fn move_key(cx: &mut Cx, mut args: Args) -> Result {
@@ -162,9 +197,10 @@ pub(super) async fn swapdb(cx: &mut Cx, mut args: Args) -> Result {
     let twin =
         |key: &Key| Key { keyspace: if key.keyspace == one { other } else { one }, ..key.clone() };
     cx.begin(listed.iter().flat_map(|(key, _)| [key.clone(), twin(key)]).collect()).await?;
+    check_movable(cx, &Vec::from_iter(listed.iter().map(|(key, _)| key))).await?;
     let mut updates: BTreeMap<Key, Vec<Op>> = BTreeMap::new();
     for (key, kind) in listed {
-        updates.insert(twin(&key), contents(cx, &key, kind).await?);
+        updates.insert(twin(&key), contents(cx, &key, kind, twin(&key).keyspace).await?);
         updates.entry(key).or_insert_with(|| vec![Op::Key(KeyOp::Delete)]);
     }
     for (key, ops) in updates {

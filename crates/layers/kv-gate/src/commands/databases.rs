@@ -7,7 +7,7 @@ use kv_router::{Answer, Call, TxnOp};
 use kv_task::{Store as _, answer, join_all};
 use kv_types::access::{Access, Login, Right};
 use kv_types::id::{KeyspaceId, ShardId, Timestamp};
-use kv_types::keyspace::{Catalog, KeyspaceChange};
+use kv_types::keyspace::{Catalog, KeyspaceChange, SYSTEM_NAMES};
 use kv_types::op::{Direction, Key, KeyRange, PageLimit};
 use kv_types::read::Inspection;
 use kv_types::txn::TxnWrite;
@@ -20,6 +20,7 @@ use crate::context::Cx;
 use crate::error::{Result, ensure};
 use crate::resp::Reply;
 use crate::state::Database;
+use crate::upkeep::Upkeep;
 
 /// The keys that are read, and removed, at a time.
 const PAGE_ROWS: u32 = 1_000;
@@ -42,6 +43,14 @@ pub(crate) async fn keyspace(cx: &Cx, name: &str, may_be_old: bool) -> Result<Ke
     }
     let mut all = catalog(cx).await?;
     if all.named(name).is_err() {
+        let mut may_inherit =
+            all.named(kv_types::lease::KEYSPACE).is_ok() && !SYSTEM_NAMES.contains(&name);
+        kv_types::planted!(SelectSkipsVacate, may_inherit = false);
+        if may_inherit {
+            // A failure fails the command, because a Redis client has no way to be warned.
+            let timeout = cx.shared.with(|state| state.config.timeout);
+            Box::pin(kv_sql::keyspaces::vacate(&Upkeep(cx.shared.clone()), name, timeout)).await?;
+        }
         // Another node may be making it, too: only the catalog afterwards counts.
         let made =
             cx.alone(Call::ChangeKeyspace(KeyspaceChange::Create(name.into(), Vec::new()))).await?;

@@ -3,8 +3,8 @@
 use std::time::{Duration, UNIX_EPOCH};
 
 use kv_types::id::Timestamp;
-use kv_types::index::Scalar;
-use kv_types::program::Step;
+use kv_types::index::{Column, Scalar};
+use kv_types::program::{Function, Input, Step};
 
 use super::scope::Operand;
 use crate::error::{Flaw, flaw};
@@ -13,10 +13,58 @@ use crate::error::{Flaw, flaw};
 const SECONDS_END: i64 = 253_402_300_800;
 const UNITS: [(&str, i64); 4] = [("second", 1), ("minute", 60), ("hour", 3_600), ("day", 86_400)];
 
-/// The forms in which SQLite returns a time, all in UTC.
+/// Times are compared as text, and `now()` has a space where ISO 8601 has a `T`. So on the same day every ISO time
+/// is greater. These are the comparisons of a statement that may have that mistake.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Comparisons {
+    /// True if it compares constants of both formats.
+    pub(crate) mixes_formats: bool,
+    /// The columns that it compares with a constant in the format of `now()`.
+    pub(crate) columns: Vec<Column>,
+}
+
+impl Comparisons {
+    pub(super) fn note(&mut self, function: Function, operands: &[Operand], inputs: &[Input]) {
+        use Function::{Between, Equal, Greater, GreaterOrEqual, Less, LessOrEqual};
+        let has = |separator: u8| {
+            operands.iter().any(|operand| match &operand.steps[..] {
+                [Step::Constant(value)] => separator_of(value) == Some(separator),
+                _ => false,
+            })
+        };
+        if !matches!(function, Between | Equal | Greater | GreaterOrEqual | Less | LessOrEqual)
+            || !has(b' ')
+        {
+            return;
+        }
+        self.mixes_formats |= has(b'T');
+        for operand in operands {
+            if let [Step::Input(place)] = operand.steps[..]
+                && let Some(Input::Column(column)) = inputs.get(place)
+                && !self.columns.contains(column)
+            {
+                self.columns.push(column.clone());
+            }
+        }
+    }
+}
+
+/// The character between the date and the time of day, if the value looks like a time.
+pub(crate) fn separator_of(value: &Scalar) -> Option<u8> {
+    let Scalar::Text(text) = value else { return None };
+    match text[..] {
+        [b'0'..=b'9', _, _, _, b'-', _, _, b'-', _, _, separator, _, _, b':', ..] => {
+            Some(separator)
+        }
+        _ => None,
+    }
+}
+
+/// The formats of a time, all in UTC: those of SQLite, and ISO 8601.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Format {
     DateTime,
+    Iso,
     Date,
     Time,
     UnixSeconds,
@@ -29,6 +77,7 @@ impl Format {
             ("current_timestamp", _) | ("now" | "datetime", true) => Some(Self::DateTime),
             ("current_date", _) | ("date", true) => Some(Self::Date),
             ("current_time", _) | ("time", true) => Some(Self::Time),
+            ("now_iso", true) => Some(Self::Iso),
             ("unixepoch", true) => Some(Self::UnixSeconds),
             _ => None,
         }
@@ -61,6 +110,7 @@ impl Format {
             text.trim_end_matches('Z').split_once('T').unwrap_or_default();
         Ok(match self {
             Self::DateTime => format!("{date} {time}").into(),
+            Self::Iso => text.as_str().into(),
             Self::Date => date.into(),
             Self::Time => time.into(),
             Self::UnixSeconds => seconds.into(),

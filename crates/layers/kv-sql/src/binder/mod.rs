@@ -12,7 +12,7 @@ use std::sync::Arc;
 
 use kv_types::id::Timestamp;
 use kv_types::index::{Index, Scalar};
-use kv_types::program::{Expr, Grouping, Input, Step};
+use kv_types::program::{Expr, Function, Grouping, Input, Step};
 
 use crate::error::{Flaw, flaw, quoted};
 use crate::parser::Statement;
@@ -51,6 +51,7 @@ pub(crate) struct Query {
     pub(crate) order: Vec<Order<Expr>>,
     pub(crate) offset: u64,
     pub(crate) limit: Option<u64>,
+    pub(crate) times: clock::Comparisons,
 }
 
 /// Binds a statement on the table that it names. A write comes with the query that finds its rows.
@@ -69,8 +70,22 @@ pub(crate) fn bind(
     let query: Query = select(&mut scope, &access.select, &statement.text)?;
     // The filter comes last, so that the inputs which only it needs are not sent.
     let sent_count: usize = scope.inputs.len();
-    let filter: Option<Expr> = condition(&mut scope, access.select.filter.as_ref())?;
-    Ok((Query { inputs: scope.inputs, table: table.cloned(), sent_count, filter, ..query }, None))
+    let filter: Option<Expr> = row_filter(&mut scope, access.select.filter.as_ref())?;
+    let Scope { inputs, times, .. } = scope;
+    Ok((Query { inputs, table: table.cloned(), sent_count, filter, times, ..query }, None))
+}
+
+/// Binds a `WHERE`, and excludes the keys that no primary key forms, such as `t/seq` among `t/1` and `t/2`.
+fn row_filter(scope: &mut Scope<'_>, expr: Option<&syntax::Expr>) -> Result<Option<Expr>, Flaw> {
+    let filter: Option<Expr> = condition(scope, expr)?;
+    let Some(table) = scope.table.filter(|table| table.has_integer_key()) else {
+        return Ok(filter);
+    };
+    let is_row: Expr = table.is_row_expr(scope.input(&Input::Key));
+    Ok(Some(match filter {
+        Some(filter) => [filter, is_row, vec![Step::Apply(Function::And, 2)]].concat(),
+        None => is_row,
+    }))
 }
 
 fn condition(scope: &mut Scope<'_>, expr: Option<&syntax::Expr>) -> Result<Option<Expr>, Flaw> {

@@ -143,6 +143,7 @@ pub(super) struct Scope<'a> {
     pub(super) aliases: Vec<(String, Operand)>,
     pub(super) inputs: Vec<Input>,
     pub(super) aggregates: Vec<Aggregate>,
+    pub(super) times: clock::Comparisons,
     /// For constants. All of them together get the allowance of one row.
     evaluator: Evaluator,
     copied_count: usize,
@@ -154,7 +155,7 @@ impl<'a> Scope<'a> {
         table_alias: Option<&'a Name>,
         context: &'a Context<'a>,
     ) -> Self {
-        let (aliases, inputs, aggregates, evaluator) = Default::default();
+        let (aliases, inputs, aggregates, times, evaluator) = Default::default();
         Self {
             table,
             table_alias,
@@ -163,6 +164,7 @@ impl<'a> Scope<'a> {
             aliases,
             inputs,
             aggregates,
+            times,
             evaluator,
             copied_count: 0,
         }
@@ -365,6 +367,7 @@ impl<'a> Scope<'a> {
     ) -> Result<Operand, Flaw> {
         let (kind, count): (Type, usize) =
             (functions::check(function, &mut operands)?, operands.len());
+        self.times.note(function, &operands, &self.inputs);
         let is_constant: bool =
             operands.iter().all(|it| matches!(it.steps[..], [Step::Constant(_)]));
         let start: usize = operands.first().map_or(at, |first| first.at.min(at));

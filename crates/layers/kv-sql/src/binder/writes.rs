@@ -11,7 +11,7 @@ use kv_types::index::{Column, ColumnType, Scalar};
 use kv_types::program::{Expr, Input, Step};
 
 use super::scope::{EXCLUDED, Scope, column};
-use super::{Query, condition, constant, count, outputs};
+use super::{Query, condition, constant, count, outputs, row_filter};
 use crate::error::{Flaw, flaw, quoted};
 use crate::syntax::{self, Change, Name, Order, Select, Term};
 use crate::table::{Table, TableColumn};
@@ -106,7 +106,7 @@ pub(super) fn bind(
     }
     scope.aliases.clear();
     query.sent_count = scope.inputs.len();
-    query.filter = condition(&mut scope, select.filter.as_ref())?;
+    query.filter = row_filter(&mut scope, select.filter.as_ref())?;
     let checked: Vec<(usize, usize)> = add_stored_texts(&mut scope, table);
     if table.source.is_some() {
         // The check for unreadable values evaluates the filter again.
@@ -114,6 +114,7 @@ pub(super) fn bind(
     }
     query.outputs = (0..query.sent_count).map(|place| vec![Step::Input(place)]).collect();
     query.inputs = scope.inputs;
+    query.times = scope.times;
     if let Action::Insert(Insert { on_conflict: OnConflict { assignments, filter, .. }, .. }) =
         &mut action
     {

@@ -7,6 +7,7 @@
 //! The catalog and these keys cannot change atomically. The steps are ordered so that a crash loses no definition.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use kv_router::{Call, CallError};
 use kv_task::{Attempts, Handle, Store, StoreError as _, Transaction, answer, catalog, transact};
@@ -82,6 +83,7 @@ pub async fn change<S: Handle>(store: &S, change: KeyspaceChange) -> Result<bool
     // Keyspaces must stay manageable while a shard is down, so most errors here are ignored: the definitions then
     // stay under the name, where they do no harm to any data.
     let brief: &S = &store.with_time_limit(store.time_limit() / 4);
+    let brief = (brief, brief.time_limit());
     let mut was_live: bool = true;
     match &change {
         _ if change.check().is_err() => return catalog::change(store, change).await,
@@ -124,9 +126,18 @@ pub async fn change<S: Handle>(store: &S, change: KeyspaceChange) -> Result<bool
     result
 }
 
+/// Moves the tables of a dropped keyspace away from its name, so that a new keyspace of that name inherits none. It
+/// does nothing while a keyspace has the name, and so cannot hide a live table.
+///
+/// # Errors
+/// Those of the store, which needs write access to `kv.system`. The call can be repeated.
+pub async fn vacate<S: Store>(store: &S, name: &str, time_limit: Duration) -> Result<(), S::Error> {
+    edit((store, time_limit), &[name], |definitions| definitions.vacate(name)).await.map(drop)
+}
+
 /// Atomically edits the definitions and archives under some names. Returns whether that has changed any.
-async fn edit<S: Handle>(
-    store: &S,
+async fn edit<S: Store>(
+    (store, time_limit): (&S, Duration),
     names: &[&str],
     edit: impl Fn(&mut Definitions),
 ) -> Result<bool, S::Error> {
@@ -147,7 +158,7 @@ async fn edit<S: Handle>(
         if definitions.tables == before {
             return Ok(false);
         }
-        match definitions.save(store).await {
+        match definitions.save(store, time_limit).await {
             Ok(true) => return Ok(true),
             Ok(false) => {}
             Err(error)
@@ -256,7 +267,7 @@ impl Definitions {
     }
 
     /// Stores the differences atomically. Returns false if another client has changed one of their keys.
-    async fn save<S: Handle>(&self, store: &S) -> Result<bool, S::Error> {
+    async fn save<S: Store>(&self, store: &S, time_limit: Duration) -> Result<bool, S::Error> {
         let mut writes: BTreeMap<Key, Option<&Value>> =
             self.stored.keys().map(|key| (key.clone(), None)).collect();
         for (keyspace, tables) in &self.tables {
@@ -285,7 +296,7 @@ impl Definitions {
             }
             Ok::<_, S::Error>(true)
         };
-        let (is_saved, _) = transact(store, Attempts::new(store, store.time_limit()), save).await?;
+        let (is_saved, _) = transact(store, Attempts::new(store, time_limit), save).await?;
         Ok(is_saved)
     }
 }

@@ -8,7 +8,7 @@ mod listings;
 mod warnings;
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use kv_router::{Answer, Call};
@@ -21,7 +21,7 @@ use kv_types::program::Input;
 use kv_types::time::Instant;
 use kv_types::values::{ErrorKind, Lifetime, Only, Op, Output, StringOp};
 
-use crate::binder;
+use crate::binder::{self, Query};
 use crate::error::{Flaw, flaw, quoted, suggestion};
 use crate::link::{Link, Outcome};
 use crate::parser::Statement;
@@ -47,6 +47,8 @@ pub(crate) struct Catalog {
     versions: BTreeMap<String, Timestamp>,
     schema: Arc<Schema>,
     keyspace: KeyspaceId,
+    /// By table and place: whether the column holds times in ISO 8601.
+    iso_columns: Mutex<BTreeMap<(String, String), bool>>,
 }
 
 impl Catalog {
@@ -78,7 +80,16 @@ impl Catalog {
             }
         }
         let schema: Arc<Schema> = kv_index::schema(link).await?.schema;
-        Ok(Self { since, system, prefix, tables, versions, schema, keyspace: link.keyspace })
+        Ok(Self {
+            since,
+            system,
+            prefix,
+            tables,
+            versions,
+            schema,
+            keyspace: link.keyspace,
+            iso_columns: Mutex::default(),
+        })
     }
 
     /// The indexes over exactly the keys of a table, whatever their columns and state.
@@ -88,6 +99,62 @@ impl Catalog {
                 && shape.prefix.bytes == table.prefix
                 && Some(shape.source) == table.source
         })
+    }
+
+    /// The indexes that a table's queries cannot use because of their numeric types.
+    pub(crate) fn index_warnings(&self, table: &Table) -> impl Iterator<Item = String> {
+        self.indexes_on(table).filter_map(|index| table.index_warning(&index.name, &index.shape))
+    }
+
+    /// The other tables that can have rows in common with a table.
+    fn overlapping(&self, table: &Table) -> impl Iterator<Item = &Table> {
+        let tables = self.tables.values().map(Arc::as_ref);
+        tables.filter(|other| other.name != table.name && other.overlaps(table))
+    }
+
+    /// The first step of `DROP TABLE ... WITH DATA`: checks that it is safe and permitted, and drops the indexes.
+    pub(crate) async fn prepare_deletion<S: Store>(
+        &self,
+        link: &Link<S>,
+        name: &Name,
+        statement: &Statement,
+    ) -> Outcome<(), S> {
+        let (key, table) = self.changeable(name).map_err(|flaw| flaw.within(&statement.text))?;
+        if let Some(other) = self.overlapping(table).next() {
+            let text = format!(
+                "table {} shares keys with table {}, whose rows would be deleted too; use DELETE with a filter",
+                quoted(&table.name),
+                quoted(&other.name)
+            );
+            return Err(ErrorKind::Invalid.because(text).into());
+        }
+        // A user who may write rows but not drop the table must fail before any row is gone.
+        self.store_definition(link, key, table).await?;
+        for index in self.indexes_on(table) {
+            kv_index::drop(link, link.keyspace, &index.name).await?;
+        }
+        Ok(())
+    }
+
+    /// Warns if a statement compares times in different formats. Each column is sampled once per catalog.
+    pub(crate) async fn time_warning<S: Store>(
+        &self,
+        link: &Link<S>,
+        query: &Query,
+        now: Timestamp,
+    ) -> Option<String> {
+        let sampled = || self.iso_columns.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut mixes_formats: bool = query.times.mixes_formats;
+        for column in &query.times.columns {
+            let table: &Table = query.table.as_ref()?;
+            let id = (table.name.clone(), column.place.clone());
+            if !sampled().contains_key(&id) {
+                let has_iso_times = warnings::has_iso_times(link, table, column, now).await;
+                sampled().insert(id.clone(), has_iso_times.unwrap_or(false));
+            }
+            mixes_formats |= sampled()[&id];
+        }
+        mixes_formats.then(|| warnings::MIXED_TIMES.to_owned())
     }
 
     pub(crate) fn is_valid_at(&self, now: Instant) -> bool {
@@ -127,7 +194,14 @@ impl Catalog {
         let within = |flaw: Flaw| flaw.within(&statement.text);
         let (result, harmless): (Outcome<(), S>, ErrorKind) = match definition {
             Definition::CreateTable(table) => match self.create(link, table).await {
-                Ok(()) => return Ok(warnings::of(link, table, &table.columns).await),
+                Ok(()) => {
+                    let mut found: Vec<String> = warnings::of(link, table, &table.columns).await;
+                    found.extend(
+                        self.overlapping(table).map(|other| warnings::overlap(table, other)),
+                    );
+                    found.extend(self.index_warnings(table));
+                    return Ok(found);
+                }
                 failed => (failed, ErrorKind::Duplicate),
             },
             Definition::AddColumn(name, column) => {
@@ -142,26 +216,34 @@ impl Catalog {
                     warnings::of(link, &altered, &altered.columns[table.columns.len()..]).await
                 );
             }
-            Definition::DropTable(name) => {
-                if !is_optional || self.table(name).is_ok() {
-                    let (key, _) = self.changeable(name).map_err(within)?;
-                    link.call(Call::Write(WriteOp::Delete { key })).await?;
-                    link.sleep(LEASE).await;
-                }
+            Definition::DropTable { name, .. } if is_optional && self.table(name).is_err() => {
                 return Ok(Vec::new());
+            }
+            Definition::DropTable { name, has_data } => {
+                let (key, table) = self.changeable(name).map_err(within)?;
+                link.call(Call::Write(WriteOp::Delete { key })).await?;
+                link.sleep(LEASE).await;
+                if *has_data {
+                    return Ok(Vec::new());
+                }
+                return Ok(warnings::kept(link, table, self.indexes_on(table))
+                    .await
+                    .into_iter()
+                    .collect());
             }
             Definition::CreateIndex { name, table, columns, is_unique } => {
                 let shape: Arc<Shape> =
                     self.shape(link.keyspace, table, columns).map_err(within)?.into();
                 let created = kv_index::create(
                     link,
-                    (self.index_name(link.keyspace, name), shape, *is_unique),
+                    (self.index_name(link.keyspace, name), Arc::clone(&shape), *is_unique),
                     |_| {},
                 )
                 .await;
                 if *is_unique && created.is_ok() {
                     // Other indexes change no result, but `ON CONFLICT` must know this one in every session.
                     link.sleep(LEASE).await;
+                    return Ok(warnings::unchecked(link, &shape).await);
                 }
                 (created.map(drop), ErrorKind::IndexExists)
             }
@@ -187,6 +269,17 @@ impl Catalog {
     /// Replaces a definition unless someone else has, and waits until no session uses the old one.
     async fn replace<S: Store>(&self, link: &Link<S>, key: Key, table: &Table) -> Outcome<(), S> {
         check_level(link, table).await?;
+        self.store_definition(link, key, table).await?;
+        link.sleep(LEASE).await;
+        Ok(())
+    }
+
+    async fn store_definition<S: Store>(
+        &self,
+        link: &Link<S>,
+        key: Key,
+        table: &Table,
+    ) -> Outcome<(), S> {
         let (expect, value) =
             (Expect::Version(self.versions[&table.name]), Value::string(table.definition()));
         let answer: Answer = link.call(Call::Write(WriteOp::Cas { key, expect, value })).await?;
@@ -195,7 +288,6 @@ impl Catalog {
                 .because("another session has just changed the table; try again")
                 .into());
         }
-        link.sleep(LEASE).await;
         Ok(())
     }
 

@@ -1,61 +1,39 @@
 //! The memory that the queries of an engine share.
 
-use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
-
+use kv_task::budget::{Budget, Reservation};
 use kv_types::values::{ErrorKind, ValueError};
 
-/// Leases grow by so much at a time, so that few rows touch the shared count.
+/// The unit in which a query takes memory, so that it rarely touches the shared counter.
 const GRAIN_BYTES: usize = 16 * 1024;
 
+/// The memory that all queries share.
 #[derive(Clone, Debug)]
-pub(crate) struct Memory {
-    used: Arc<AtomicUsize>,
+pub(crate) struct Memory(pub(crate) Budget);
+
+/// The part of one query.
+#[derive(Debug)]
+pub(super) struct Lease {
+    reservation: Reservation,
     bytes_max: usize,
 }
 
-/// The share of one query. It only grows, and is given back when it is dropped.
-#[derive(Debug)]
-pub(super) struct Lease {
-    memory: Memory,
-    bytes: usize,
-}
-
 impl Memory {
-    pub(crate) fn new(bytes_max: usize) -> Self {
-        Self { used: Arc::default(), bytes_max }
-    }
-
     pub(super) fn lease(&self) -> Lease {
-        Lease { memory: self.clone(), bytes: 0 }
+        Lease { reservation: self.0.reserve(), bytes_max: self.0.bytes_max() }
     }
 }
 
 impl Lease {
-    /// Makes it at least so large.
+    /// Grows to at least so many bytes.
     pub(super) fn cover(&mut self, bytes: usize) -> Result<(), ValueError> {
-        let (more, max): (usize, usize) =
-            (bytes.saturating_sub(self.bytes).next_multiple_of(GRAIN_BYTES), self.memory.bytes_max);
-        if more == 0
-            || self
-                .memory
-                .used
-                .fetch_update(Relaxed, Relaxed, |used| (used + more <= max).then_some(used + more))
-                .is_ok()
-        {
-            self.bytes += more;
+        let more = bytes.saturating_sub(self.reservation.bytes()).next_multiple_of(GRAIN_BYTES);
+        if more == 0 || self.reservation.try_add(more) {
             return Ok(());
         }
         Err(ErrorKind::TooLarge.because(format!(
             "sorts, groups and rows in transactions exceed the {} MiB of memory that all queries share; \
              add WHERE or LIMIT, or sort by an index",
-            max >> 20
+            self.bytes_max >> 20
         )))
-    }
-}
-
-impl Drop for Lease {
-    fn drop(&mut self) {
-        self.memory.used.fetch_sub(self.bytes, Relaxed);
     }
 }

@@ -82,8 +82,8 @@ impl<S: Store> Rows<S> {
         }
     }
 
-    pub(crate) fn with_warnings(warnings: Vec<String>) -> Self {
-        Self { warnings, ..Self::default() }
+    pub(crate) fn with_warnings(self, warnings: Vec<String>) -> Self {
+        Self { warnings, ..self }
     }
 
     /// Records the commit. Rows that expired before it were not deleted by the statement.
@@ -99,7 +99,7 @@ impl<S: Store> Rows<S> {
         Self { at, ..self }
     }
 
-    /// The ways in which a new table or column does not fit the existing keys.
+    /// What the statement may do differently than its author expects, such as a column that fits no existing key.
     pub fn warnings(&self) -> &[String] {
         &self.warnings
     }

@@ -72,11 +72,12 @@ impl<'a> Unreadable<'a> {
                 });
             }
         }
-        if let Some((column, steps)) = table.primary_key().zip(table.primary_key_expr(inputs))
+        // Only an upsert gets here with such a key, which it has found through a unique index.
+        if let Some(steps) = table.primary_key_expr(inputs)
             && Evaluator::default().run(&steps, row)?.is_null()
         {
-            let text: Bytes = key_of(row).slice(table.prefix.len()..);
-            found.misfits.push(Misfit { column, steps, exemption: None, text, is_obstacle: false });
+            let problem = "it has the same unique value, but is not a row, because it has no valid primary key";
+            return Err(key_error(ErrorKind::Duplicate, key_of(row), problem));
         }
         Ok(found)
     }
@@ -161,7 +162,7 @@ impl<'a> Unreadable<'a> {
 
     fn error(&self, Misfit { column, text, is_obstacle, .. }: &Misfit<'_>) -> ValueError {
         let (name, kind): (&str, String) = (&column.name, column.type_name().to_uppercase());
-        let problem: String = if self.is_invalid_json && !column.is_key {
+        let problem: String = if self.is_invalid_json {
             "its value is not a JSON document of at most 1 MiB without a byte order mark".to_owned()
         } else if *is_obstacle {
             format!(
@@ -176,9 +177,7 @@ impl<'a> Unreadable<'a> {
                 quoted(&String::from_utf8_lossy(text))
             )
         };
-        let remedy: String = if column.is_key {
-            "select this row by its key".to_owned()
-        } else if *is_obstacle {
+        let remedy: String = if *is_obstacle {
             "exclude or delete this row by its key".to_owned()
         } else {
             format!(

@@ -32,8 +32,11 @@ impl Parser<'_> {
             };
             let (is_optional, name): (bool, Name) =
                 (self.eat_all("IF EXISTS")?, self.name("a name")?);
-            let definition =
-                if is_table { Definition::DropTable(name) } else { Definition::DropIndex(name) };
+            let definition = if is_table {
+                Definition::DropTable { name, has_data: self.eat_all("WITH DATA")? }
+            } else {
+                Definition::DropIndex(name)
+            };
             Ok(Command::Define { definition, is_optional })
         } else if self.eat("EXPLAIN")? {
             let is_analyzed: bool = self.eat("ANALYZE")?;

@@ -190,6 +190,12 @@ impl Parser<'_> {
             [first, type_name].iter().try_for_each(reject_constraint)?;
             return self.unexpected("TEXT, INTEGER, FLOAT or BOOLEAN");
         };
+        if is_among(&type_name, "DECIMAL NUMERIC") {
+            self.warnings.push(format!(
+                "column {} is a 64-bit FLOAT, which rounds; store exact amounts as INTEGER, such as cents",
+                quoted(&name.text)
+            ));
+        }
         let has_new_syntax: bool = self.last_end != type_name.end()
             || !BASIC_TYPES.iter().any(|(name, _)| type_name.is(name));
         let mut column = ColumnDefinition {

@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use crate::error::{Flaw, Mistake, flaw, quoted, suggestion};
 use crate::lexer::{Kind, Token, token_from};
-use crate::syntax::{Command, Name, Term};
+use crate::syntax::{Access, Command, Name, Output, Term};
 
 /// The most bytes of a statement.
 pub const STATEMENT_BYTES_MAX: usize = 1024 * 1024;
@@ -66,6 +66,8 @@ pub struct Statement {
     pub(crate) parameter_count: usize,
     /// True if it may need the current time, which costs a request.
     pub(crate) reads_clock: bool,
+    /// What its syntax promises and the store does not do.
+    pub(crate) warnings: Vec<String>,
 }
 
 impl Statement {
@@ -116,6 +118,15 @@ impl Statement {
         )
     }
 
+    /// The name of the table, if it selects all rows of one.
+    pub fn exported_table(&self) -> Option<&str> {
+        let Command::Access(Access { select, change: None }) = &self.command else { return None };
+        let is_all: bool = matches!(select.outputs[..], [Output::All(..)])
+            && select.filter.is_none()
+            && select.limit.is_none();
+        select.from.as_ref().filter(|_| is_all).map(|from| from.table.text.as_str())
+    }
+
     /// The number of parameters that it needs.
     pub fn parameter_count(&self) -> usize {
         self.parameter_count
@@ -160,6 +171,7 @@ fn statement_from(text: &Arc<str>, from: usize) -> Result<Option<(Statement, usi
         depth: 0,
         parameter_count: 0,
         reads_clock: false,
+        warnings: Vec::new(),
     };
     let command: Command = parser.command()?;
     if !parser.token.is(";") && parser.token.kind != Kind::End {
@@ -171,6 +183,7 @@ fn statement_from(text: &Arc<str>, from: usize) -> Result<Option<(Statement, usi
         command,
         parameter_count: parser.parameter_count,
         reads_clock: parser.reads_clock,
+        warnings: parser.warnings,
     };
     Ok(Some((statement, parser.token.end())))
 }
@@ -192,6 +205,7 @@ struct Parser<'a> {
     depth: usize,
     parameter_count: usize,
     reads_clock: bool,
+    warnings: Vec<String>,
 }
 
 impl<'a> Parser<'a> {

@@ -15,6 +15,7 @@ use std::mem;
 use std::path::{Path, PathBuf};
 
 pub(crate) use capture::{capture, enable_feeds};
+use kv_types::cluster_time::LAG_MS_MIN;
 use kv_types::id::{ClusterId, KeyspaceId, Timestamp};
 use kv_types::op::Key;
 use kv_types::planted;
@@ -22,7 +23,7 @@ pub(crate) use replay::PROGRESS_PREFIX;
 pub use replay::{Replay, Selection, standby_position};
 
 use crate::chain::Shelf;
-use crate::file::{Entry, Files, Flaw, Header, Reader, time};
+use crate::file::{Entry, Files, Flaw, Header, Reader, SchemaItem, time};
 use crate::record::Record;
 
 /// Their subdirectory. It keeps the listing of full backups short, and readable by earlier releases.
@@ -96,12 +97,20 @@ impl ChangeFile {
         directory: &Path,
         time: Timestamp,
     ) -> Result<Timestamp, Flaw> {
-        let later = Self::list(files, directory, Timestamp(0))?
-            .into_iter()
-            .filter(|it| it.lag_ms > time.millis().saturating_sub(it.to.millis()));
-        Ok(later
-            .map(|it| it.from.max(Timestamp::at_millis(time.millis().saturating_sub(it.lag_ms))))
-            .fold(time, Ord::min))
+        let mut until: Timestamp = time;
+        for file in Self::list(files, directory, Timestamp(0))? {
+            // Under a lag, a file can be dated before that time although it was written after it.
+            if file.lag_ms > time.millis().saturating_sub(file.to.millis()) {
+                let then = Timestamp::at_millis(time.millis().saturating_sub(file.lag_ms));
+                until = until.min(then.max(file.from));
+            }
+        }
+        for (_, header) in Shelf::of(files, directory)?.backups {
+            if header.wall_ms() > time.millis() {
+                until = until.min(Timestamp(header.at.0.saturating_sub(1)));
+            }
+        }
+        Ok(until)
     }
 
     /// The fewest of the `listed` files that lead from the snapshot at `start` as far as possible. A file that replaces
@@ -151,7 +160,7 @@ impl ChangeFile {
     }
 
     pub(crate) fn open(&self, files: &dyn Files, cluster: ClusterId) -> Result<ChangeReader, Flaw> {
-        let (header, reader) =
+        let (mut header, reader) =
             Reader::of_changes(files, &self.path).map_err(|flaw| with_hint(flaw, self.from))?;
         if (header.cluster, header.base, header.at) != (cluster, Some(self.from), self.to) {
             return Err(Flaw::of(
@@ -159,6 +168,8 @@ impl ChangeFile {
                 "the file was renamed, or belongs to another cluster",
             ));
         }
+        // The name records the lag, so that 0.4.0 can read the file.
+        header.schema.extend((self.lag_ms >= LAG_MS_MIN).then_some(SchemaItem::Lag(self.lag_ms)));
         Ok(ChangeReader { header, reader, key: None, is_first: false })
     }
 
@@ -212,6 +223,7 @@ impl ChangeReader {
                         Record::of([Some(bytes), value, kind, field, expires, field_expires]);
                     let record: Record =
                         record.map_err(|mistake| Flaw::of(&self.reader.path, mistake))?;
+                    let record = self.header.source_time().convert(record);
                     return Ok(Some(Step::Record {
                         keyspace,
                         record: self.header.keep_create_revision(keyspace, version, record),
@@ -233,6 +245,8 @@ pub struct RestorePoint {
     pub changes: Vec<ChangeFile>,
     /// The description of the moment.
     pub header: Header,
+    /// The lag of cluster time at `base`, if that backup is too old to record one.
+    pub source_lag_ms: u64,
 }
 
 impl RestorePoint {
@@ -252,6 +266,6 @@ impl RestorePoint {
         if let Some(last) = changes.last() {
             header = last.open(files, header.cluster)?.header;
         }
-        Ok(Self { base, changes, header })
+        Ok(Self { base, changes, header, source_lag_ms: 0 })
     }
 }

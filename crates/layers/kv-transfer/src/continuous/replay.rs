@@ -223,7 +223,8 @@ impl<'a, S: Handle> Replay<'a, S> {
                     .iter()
                     .try_for_each(|file| file.verify(files, self.progress.source).map(drop))?;
             }
-            self.load_base(Chain::open(files, &point.base)?, &on_record).await?;
+            let base = Chain::open(files, &point.base)?.with_source_lag(point.source_lag_ms);
+            self.load_base(base, &on_record).await?;
             changes.clone_from(&point.changes);
         }
         for file in &changes {

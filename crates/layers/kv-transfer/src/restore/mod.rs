@@ -42,6 +42,8 @@ pub struct Plan {
     pub spaces: BTreeMap<KeyspaceId, Space>,
     /// The change that adds users and roles, which the caller makes last.
     pub users: Option<AccessChange>,
+    /// The lag of the source's cluster time, if the backup is too old to record one.
+    pub source_lag_ms: u64,
 }
 
 impl Plan {
@@ -68,7 +70,7 @@ impl Plan {
                 None => AccessChange::Adopt(access.into()),
             }
         });
-        Ok(Self { spaces, users })
+        Ok(Self { spaces, users, source_lag_ms: 0 })
     }
 
     fn feeds(&self, header: &Header) -> Vec<(&Space, Feed)> {
@@ -88,6 +90,8 @@ impl Plan {
 pub struct Restore<'a, S> {
     /// The number of keys to write.
     pub key_count: u64,
+    /// The number of those whose TTL has run out, and which therefore do not come back.
+    pub expired_count: u64,
     /// The indexes to make behind the keys.
     pub indexes: Vec<MissingIndex>,
     cluster: &'a Cluster<S>,
@@ -101,20 +105,26 @@ impl<'a, S: Handle> Restore<'a, S> {
     /// Reads the whole backup, and checks that the cluster can hold it. *Nothing is changed.*
     pub async fn check(
         cluster: &'a Cluster<S>,
-        (mut chain, plan): (Chain, &'a Plan),
+        (chain, plan): (Chain, &'a Plan),
         resumes: bool,
         on_record: impl Fn(),
     ) -> Result<Self, Error<S::Error>> {
         let Self { indexes, catalog, mut tables, .. } =
             Self::check_header(cluster, (&chain.header, plan), resumes).await?;
         let store: &S = &cluster.store;
+        let mut chain = chain.with_source_lag(plan.source_lag_ms);
+        let now_ms = catalog::timestamp(store).await?.millis();
+        let mut expired_count = 0;
         let mut needs_level: bool = !plan.named().is_empty();
         let (mut key_count, mut last): (u64, Option<Key>) = (0, None);
         while let Some((key, record)) = chain.next_record()? {
             tables.add(key.keyspace, &record);
             if plan.spaces.contains_key(&key.keyspace) && !tables.is_orphan(key.keyspace, &record) {
                 needs_level |= !record.is_plain();
-                key_count += u64::from(last.replace(key.clone()).as_ref() != Some(key));
+                if last.replace(key.clone()).as_ref() != Some(key) {
+                    key_count += 1;
+                    expired_count += u64::from(record.has_key_expired(now_ms));
+                }
                 on_record();
             }
         }
@@ -123,7 +133,7 @@ impl<'a, S: Handle> Restore<'a, S> {
             check_level(store, Level::VALUES, what).await?;
         }
         tables.check(store, &catalog).await?;
-        Ok(Self { key_count, indexes, cluster, plan, catalog, tables })
+        Ok(Self { key_count, expired_count, indexes, cluster, plan, catalog, tables })
     }
 
     /// The checks that need no keys. They are enough for a standby, which has its keys already.
@@ -149,6 +159,7 @@ impl<'a, S: Handle> Restore<'a, S> {
         }
         Ok(Self {
             key_count: 0,
+            expired_count: 0,
             indexes,
             cluster,
             plan,
@@ -208,7 +219,8 @@ impl<'a, S: Handle> Restore<'a, S> {
             }
         }
         let catalog: Catalog = catalog::keyspaces(&cluster.store).await?.catalog;
-        let (mut chain, mut round) = (Chain::open(files, path)?, Round::default());
+        let mut chain = Chain::open(files, path)?.with_source_lag(plan.source_lag_ms);
+        let mut round = Round::default();
         // The keyspace of the round, unless that is empty.
         let mut open: Option<&Space> = None;
         loop {
@@ -248,8 +260,9 @@ impl<'a, S: Handle> Restore<'a, S> {
                 let at: Timestamp = catalog::timestamp(&cluster.store).await?;
                 cluster.list(&mut Some(KeyRange::from(..).within(id)), at, 1).await?;
             }
-            if !settings.is_empty() {
-                let change = KeyspaceChange::Alter(name.clone(), settings.clone());
+            let change = KeyspaceChange::Alter(name.clone(), settings.clone());
+            // An earlier release let a system keyspace have a default TTL.
+            if !settings.is_empty() && change.check_allowed().is_ok() {
                 catalog::change(&cluster.store, change).await?;
             }
         }

@@ -35,6 +35,7 @@ use crate::kv::checks::progress::Demand;
 use crate::kv::cluster::disks::RESERVE_BYTES;
 use crate::kv::cluster::inbox::Inbox;
 use crate::kv::cluster::release::{Release, Releases};
+use crate::kv::cluster::wall_clocks::WallClock;
 use crate::kv::cluster::work::{Work, Write};
 use crate::kv::note::Note;
 use disk::SCRUBBERS;
@@ -106,8 +107,7 @@ pub struct Replica {
     pub(in crate::kv) inbox: Option<Inbox>,
     step_count: u64,
     full_check_at: Instant,
-    /// The wall time at which the server's clock shows zero. Faults of that clock bend the wall clock, too.
-    pub(in crate::kv) unix_epoch: Duration,
+    pub(in crate::kv) wall_clock: WallClock,
     /// The check of admission, if the run has it.
     pub(in crate::kv) admission: Option<Admission>,
     /// True once the disk is known to be a stale copy.
@@ -183,7 +183,7 @@ impl Replica {
             inbox: None,
             step_count: 0,
             full_check_at: Instant::ZERO,
-            unix_epoch: Duration::ZERO,
+            wall_clock: WallClock::default(),
             admission: None,
             is_refused: false,
             has_users: false,
@@ -295,7 +295,7 @@ impl Replica {
         now: Instant,
         arrivals: impl IntoIterator<Item = Arrival>,
     ) {
-        let unix_time = self.unix_epoch + now.saturating_since(Instant::ZERO);
+        let unix_time = self.wall_clock.at(now);
         // Arrivals are large: a chain that owned them would copy them at each call that it passes.
         let clock = iter::once_with(|| Arrival::WallClock(unix_time));
         let mut arrivals = arrivals.into_iter().inspect(|arrival| {

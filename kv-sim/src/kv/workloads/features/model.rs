@@ -33,6 +33,8 @@ pub(super) struct Entry {
     pub(super) expires: Option<u64>,
     pub(super) version: Timestamp,
     pub(super) lease: Option<LeaseId>,
+    /// True if it stays attached to its lease through updates.
+    is_sticky: bool,
     /// True if garbage collection may give it a new version, by removing expired fields.
     pub(super) has_expiring_fields: bool,
     /// True if it was created or replaced without a TTL, until the commit gives it the default one.
@@ -47,6 +49,7 @@ impl Entry {
             expires,
             version,
             lease,
+            is_sticky: false,
             has_expiring_fields: false,
             takes_default_ttl: false,
         }
@@ -242,8 +245,10 @@ impl<'a> Draft<'a> {
     }
 
     /// Attaches a key that this operation has written, unless it has expired at once.
-    pub(super) fn attach(&mut self, key: &Bytes, id: LeaseId) {
-        self.state.keys.get_mut(key).into_iter().for_each(|entry| entry.lease = Some(id));
+    pub(super) fn attach(&mut self, key: &Bytes, id: LeaseId, is_sticky: bool) {
+        let Some(entry) = self.state.keys.get_mut(key) else { return };
+        (entry.lease, entry.is_sticky) = (Some(id), is_sticky);
+        entry.takes_default_ttl &= !is_sticky;
     }
 
     /// A plain put or delete, which replaces the earlier changes of its transaction.
@@ -256,12 +261,13 @@ impl<'a> Draft<'a> {
         }
     }
 
-    /// Any change detaches a key from its lease, and a change that leaves nothing is a delete.
+    /// Any change detaches a key from its lease unless it is sticky, and a change that leaves nothing is a delete.
     fn store(&mut self, key: &Bytes, entry: Option<Entry>, operations: &[Operation]) {
         let names: &mut Vec<Operation> = self.changes.entry(key.clone()).or_default();
         if let Some(entry) = entry.and_then(|entry| entry.living_at(self.state.at)) {
             names.extend(operations);
-            self.state.keys.insert(key.clone(), Entry { lease: None, ..entry });
+            let lease: Option<LeaseId> = entry.lease.filter(|_| entry.is_sticky);
+            self.state.keys.insert(key.clone(), Entry { lease, ..entry });
         } else {
             names.extend(operations.iter().filter(|name| **name != Operation::Expire));
             names.push(Operation::Delete);
@@ -315,6 +321,24 @@ impl<'a> Draft<'a> {
         }
     }
 
+    /// Runs an operation of a transaction. One that depends on the TTL of a new value starts the default TTL first.
+    pub(super) fn run_step(&mut self, key: &Bytes, op: &Op, is_last: bool) -> Outcome<Output> {
+        let Context { definitions, began, observed, may_lag, .. } = *self.context;
+        let observes_ttl: bool = matches!(op, Op::Key(KeyOp::Expire(_, when)) if *when != When::Always)
+            || is_last && matches!(op, Op::Key(KeyOp::ExpiresAt | KeyOp::Persist));
+        let is_new: bool = self.state.keys.get(key).is_some_and(|entry| entry.takes_default_ttl);
+        if let Some(ttl) = definitions.default_ttl_ms.filter(|_| observes_ttl && is_new) {
+            let latest: u64 = observed.at.millis() + ttl + if may_lag { ttl / 2 } else { 0 };
+            if let Op::Key(KeyOp::Expire(Expiry::At(end), _)) = op {
+                self.is_ambiguous |= (began.millis() + ttl..=latest).contains(end);
+            }
+            let end: u64 = self.expiry_after(key, None, began, ttl);
+            let entry: &mut Entry = self.state.keys.get_mut(key).expect("it is new");
+            (entry.expires, entry.takes_default_ttl) = (Some(end), false);
+        }
+        self.run(key, op)
+    }
+
     fn on_key(&mut self, key: &Bytes, old: Option<Entry>, op: &KeyOp) -> Output {
         let expires: Option<u64> = old.as_ref().and_then(|entry| entry.expires);
         match op {
@@ -339,6 +363,12 @@ impl<'a> Draft<'a> {
                 expires.is_some().into()
             }
             KeyOp::Ttl | KeyOp::Describe => unreachable!("`expiry` and leases use these reads"),
+            KeyOp::Attach { .. }
+            | KeyOp::DescribeAttachment
+            | KeyOp::DefaultTtl
+            | KeyOp::ApplyDefaultTtl(_) => {
+                unreachable!("leases and the coordinator add these by themselves")
+            }
         }
     }
 
@@ -400,6 +430,7 @@ impl<'a> Draft<'a> {
             (Lifetime::Default, _) | (Lifetime::Keep, None) => entry.takes_default_ttl = true,
             (Lifetime::Keep, Some(old)) => {
                 (entry.expires, entry.takes_default_ttl) = (old.expires, old.takes_default_ttl);
+                (entry.lease, entry.is_sticky) = (old.lease, old.is_sticky);
             }
             (Lifetime::Until(expiry), _) => {
                 entry.expires = Some(self.resolve(key, None, expiry));

@@ -270,16 +270,23 @@ impl Tenant {
         }
         let lease: Option<LeaseId> =
             (!is_batch && rng.chance(400_000)).then(|| pick(rng, &self.leases).id);
+        let is_sticky: bool = rng.chance(500_000);
         if lease.is_some() {
-            // `attach` requires a write that changes the key. A hash gets no field TTLs, because of a known bug: the
-            // removal of an expired field gives the key a new version, which detaches it from its lease.
-            let set: Op = if writes[0].0.starts_with(b"h") {
-                Op::Hash(HashOp::Set(vec![("u".into(), pick(rng, &TEXTS).into())], Only::Always))
+            let mut ops: Vec<Op> = vec![Op::Key(KeyOp::Delete)];
+            if writes[0].0.starts_with(b"h") {
+                let fields = vec![("u".into(), pick(rng, &TEXTS).into()), ("x".into(), "1".into())];
+                ops.push(Op::Hash(HashOp::Set(fields, Only::Always)));
+                // The removal of an expired field gives the key a new version, which must not detach it.
+                ops.push(Op::Hash(HashOp::Expire(
+                    "x".into(),
+                    self.draw_expiry(rng, true),
+                    When::Always,
+                )));
             } else {
                 let lifetime = Lifetime::Until(self.draw_expiry(rng, true));
-                Op::String(StringOp::Set(draw_document(rng), Only::Always, lifetime))
-            };
-            writes[0].1 = Write::Run(vec![Op::Key(KeyOp::Delete), set]);
+                ops.push(Op::String(StringOp::Set(draw_document(rng), Only::Always, lifetime)));
+            }
+            writes[0].1 = Write::Run(ops);
         }
         let actor: Actor = self.draw_actor(rng, Right::Write);
         let leases =
@@ -299,7 +306,7 @@ impl Tenant {
                 return Ok(Response { results: Vec::new(), at: answer::committed(answer) });
             }
             let txn: TxnHandle = leases.store.begin(leases.store.age()).await?;
-            run_steps(&leases, txn, lease, &keys, &writes)
+            run_steps(&leases, txn, lease.map(|id| (id, is_sticky)), &keys, &writes)
                 .await
                 .inspect_err(|_| leases.store.abandon(txn))
         };
@@ -316,7 +323,9 @@ impl Tenant {
                         draft.needs(Right::Read, key);
                         // If one operation fails, the whole step has no effect and the transaction goes on.
                         let mut trial: Draft<'_> = draft.clone();
-                        let result = ops.iter().try_fold(Output::None, |_, op| trial.run(key, op));
+                        let result = (1..).zip(ops).try_fold(Output::None, |_, (at, op)| {
+                            trial.run_step(key, op, at == ops.len())
+                        });
                         draft.is_ambiguous |= trial.is_ambiguous;
                         if result.is_ok() {
                             *draft = trial;
@@ -325,10 +334,16 @@ impl Tenant {
                     }
                 }
             }
-            lease.into_iter().for_each(|id| draft.attach(&writes[0].0, id));
+            lease.into_iter().for_each(|id| draft.attach(&writes[0].0, id, is_sticky));
             Ok(results)
         };
-        self.step((&actor, format!("{writes:?} with lease {lease:?}")), call, model).await.map(drop)
+        self.step(
+            (&actor, format!("{writes:?} with lease {lease:?}, sticky: {is_sticky}")),
+            call,
+            model,
+        )
+        .await
+        .map(drop)
     }
 
     async fn grant(&mut self, rng: &mut Rng, slot: usize) -> Result {
@@ -366,18 +381,29 @@ impl Tenant {
         match rng.below(10) {
             0..6 => {
                 let (key, value): (Bytes, Bytes) = (self.draw_key(rng), draw_document(rng));
-                let put = leases.put(id, self.key(&key), value.clone());
-                let call = async { Ok(Response { results: Vec::new(), at: Some(put.await?) }) };
+                let (full_key, is_sticky): (Key, bool) = (self.key(&key), rng.chance(500_000));
+                let call = async {
+                    let at: Timestamp = if is_sticky {
+                        leases.put_sticky(id, full_key, value.clone()).await?
+                    } else {
+                        leases.put(id, full_key, value.clone()).await?
+                    };
+                    Ok(Response { results: Vec::new(), at: Some(at) })
+                };
                 let model = |draft: &mut Draft<'_>| {
                     draft.retries_aborts = true;
                     prepare(draft, &key, true);
                     use_lease(draft, id)?;
                     draft.overwrite(&key, Some(value.clone()));
-                    draft.attach(&key, id);
+                    draft.attach(&key, id, is_sticky);
                     Ok(Vec::new())
                 };
-                self.step((&actor, format!("put {key:?} {value:?} with lease {id}")), call, model)
-                    .await?;
+                self.step(
+                    (&actor, format!("put {key:?} {value:?} with lease {id}, sticky: {is_sticky}")),
+                    call,
+                    model,
+                )
+                .await?;
             }
             6 => {
                 let call = async { Ok(untimed(text(leases.renew(id).await?))) };
@@ -424,11 +450,11 @@ impl Tenant {
 async fn run_steps(
     leases: &Leases<Connection>,
     txn: TxnHandle,
-    lease: Option<LeaseId>,
+    lease: Option<(LeaseId, bool)>,
     keys: &[Key],
     writes: &[(Bytes, Write)],
 ) -> Result<Response> {
-    if let Some(id) = lease {
+    if let Some((id, _)) = lease {
         leases.attach(txn, id, &keys[0]).await?;
     }
     let mut results: Vec<String> = Vec::new();
@@ -443,6 +469,9 @@ async fn run_steps(
         if let Answer::Done(done) = leases.store.call(Call::Txn { txn, op }).await? {
             results.extend(text(done.result.map_err(|error| error.kind)));
         }
+    }
+    if let Some((id, is_sticky)) = lease {
+        leases.mark(txn, id, &keys[0], is_sticky).await?;
     }
     let at = answer::committed(leases.store.call(Call::Txn { txn, op: TxnOp::Commit }).await?);
     Ok(Response { results, at })

@@ -1,7 +1,8 @@
 //! Clients of Redis: kinds `redis` and `redis-crowds` ([`appends`]), `redis-queue` ([`queue`]), `redis-commands`
 //! ([`commands`]), `redis-topics` ([`topics`]), `redis-caches` ([`caches`]) and `redis-sharing` ([`sharing`]).
 //! `redis-failover` ([`failover`]) uses Sentinel discovery, and `redis-transcripts` replays [`transcripts`].
-//! `redis-expiry` ([`expiry`]) deletes and copies values while they expire.
+//! `redis-expiry` ([`expiry`]) deletes and copies values while they expire, and `redis-settings` tests the
+//! [`settings`] of keyspaces.
 //!
 //! Each client process is a [`Gate`](kv_gate::Gate), as `kv-node` runs one, with a [`Program`] that writes requests to
 //! it in RESP and reads its replies. In the last six kinds the gate crashes and pauses with a node, and most
@@ -18,6 +19,7 @@ mod latencies;
 mod port;
 mod queue;
 mod record;
+mod settings;
 mod sharing;
 mod topics;
 mod transcripts;
@@ -33,6 +35,7 @@ pub(super) use failover::Failover;
 pub(super) use frontend::{Program, spawn};
 pub(super) use port::Port;
 pub(super) use queue::Queue;
+pub(super) use settings::Settings;
 pub(super) use sharing::Sharing;
 pub(super) use topics::Topics;
 pub(super) use transcripts::Transcripts;

@@ -87,6 +87,10 @@ fn of_cluster(request: &AdminRequest) -> Option<String> {
             let seeds: Vec<&str> = seeds.iter().map(|seed| seed.0.as_str()).collect();
             format!("join the cluster at {}", seeds.join(", "))
         }
+        AdminRequest::StepTime => "step cluster time to the clocks".into(),
+        AdminRequest::AdvanceTime { past, force } => {
+            format!("advance cluster time past version {past}{}", forced(force))
+        }
         AdminRequest::Upgrade => "finalize the upgrade".into(),
         AdminRequest::Zones(ZoneChange::Assign(node, zone)) => {
             format!("set the zone of {node} to {zone:.64}")

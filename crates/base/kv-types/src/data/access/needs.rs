@@ -123,6 +123,7 @@ impl Judge<'_> {
             | ClientRequest::Status
             | ClientRequest::Levels
             | ClientRequest::Timestamp
+            | ClientRequest::Time
             | ClientRequest::Keyspaces
             | ClientRequest::Schema
             | ClientRequest::OpenSession { .. } => self.admitted(),

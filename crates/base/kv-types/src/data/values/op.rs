@@ -16,6 +16,7 @@ use super::output::{ErrorKind, Number, ValueError};
 use super::stream_op::StreamOp;
 use super::time::{Expiry, Moment};
 use crate::codec;
+use crate::level::FormatLevel;
 
 /// The most elements in an operation, and in its result.
 pub const ELEMENTS_MAX: usize = 100_000;
@@ -71,6 +72,22 @@ pub enum KeyOp {
     /// Changes nothing, but counts as an update: in a transaction it locks the key against all others
     /// (`None`).
     Claim,
+    /// Marks the key as attached to a lease by this commit, and tells whether it exists (`Int`). This counts as a
+    /// change. Since level 4.
+    Attach {
+        /// True if the mark lasts wherever a TTL does, and through changes of the TTL. Such a value gets no default
+        /// TTL. Otherwise the next write removes the mark.
+        is_sticky: bool,
+    },
+    /// [`KeyOp::Describe`]. From level 4 on two more numbers follow: the timestamp of the key's attachment, or 0; and 1
+    /// if that is sticky. A draft cannot tell. Nodes before 0.5.0 are sent [`KeyOp::Describe`] instead.
+    DescribeAttachment,
+    /// The default TTL of the keyspace in milliseconds, if it has one and the shard accepts
+    /// [`KeyOp::ApplyDefaultTtl`] (`Int`; otherwise another variant). A draft cannot tell. Nodes before 0.5.0 are sent
+    /// [`KeyOp::Kind`] instead.
+    DefaultTtl,
+    /// Sets a TTL of so many milliseconds if the value would get the default at its commit (`None`). Since level 4.
+    ApplyDefaultTtl(u64),
 }
 
 /// An operation on a string.
@@ -345,12 +362,62 @@ enum Effect {
     Writes,
 }
 
+impl Script {
+    /// The lowest level whose logs may hold the script.
+    pub fn level(&self) -> FormatLevel {
+        self.steps.iter().map(|(_, op)| op.level()).fold(FormatLevel::VALUES, FormatLevel::max)
+    }
+
+    /// Returns whether it adds nothing to a stream but the state of consumer groups.
+    pub(crate) fn only_tracks_consumers(&self) -> bool {
+        self.steps.iter().all(|(_, op)| {
+            let Op::Stream(StreamOp::Edit(cells)) = op else { return op.needs_no_room() };
+            planted!(StreamEntriesExempt, return true);
+            cells.iter().all(|(name, cell)| cell.is_none() || !name.starts_with(StreamOp::ENTRY))
+        })
+    }
+
+    /// Returns whether it may change a stored string without writing all of it.
+    #[doc(hidden)]
+    pub fn may_keep_string(&self) -> bool {
+        use {KeyOp as K, StringOp as T};
+        let keeps = |op: &Op| {
+            matches!(op, Op::Key(K::Expire(..) | K::Persist | K::Attach { .. }))
+                || matches!(
+                    op,
+                    Op::String(T::Append(_) | T::SetRange(..) | T::SetBit(..) | T::Renew(_))
+                )
+        };
+        self.steps
+            .iter()
+            .map(|(_, op)| op)
+            .find(|op| op.is_update() && **op != Op::Key(K::Claim))
+            .is_some_and(keeps)
+    }
+
+    /// The zeros with which it may pad a string, which its own size does not show.
+    pub(crate) fn padding_max(&self) -> u64 {
+        let offset = |(_, op): &(Moment, Op)| {
+            if let Op::String(StringOp::SetRange(offset, _)) = op {
+                *offset
+            } else if let Op::String(StringOp::SetBit(offset, _)) = op {
+                offset / 8
+            } else {
+                0
+            }
+        };
+        planted!(OffsetNotCharged, return 0);
+        self.steps.iter().map(offset).max().unwrap_or(0)
+    }
+}
+
 impl Op {
     fn effect(&self) -> Effect {
         use StreamOp as X;
         use {HashOp as H, KeyOp as K, ListOp as L, SetOp as S, SortedOp as Z, StringOp as T};
         match self {
             Self::Key(K::Kind | K::Ttl | K::ExpiresAt | K::Describe)
+            | Self::Key(K::DescribeAttachment | K::DefaultTtl)
             | Self::Stream(X::Get(_) | X::Cells(..) | X::Count(_))
             | Self::String(T::Get | T::Len | T::Range(..))
             | Self::String(T::Bit(_) | T::CountBits(..) | T::FindBit(..))
@@ -365,7 +432,7 @@ impl Op {
             | Self::Set(S::Remove(_) | S::Pop(_))
             | Self::Sorted(Z::Remove(_) | Z::RemoveRange(_) | Z::Pop(..))
             | Self::Hash(H::Remove(_)) => Effect::Removes,
-            Self::Key(K::Expire(..) | K::Persist)
+            Self::Key(K::Expire(..) | K::Persist | K::Attach { .. } | K::ApplyDefaultTtl(_))
             | Self::Stream(X::Add(..) | X::Edit(_))
             | Self::String(T::Set(..) | T::Swap(..) | T::Renew(_) | T::Append(_))
             | Self::String(T::SetRange(..) | T::Add(_) | T::AddFloat(_) | T::SetBit(..))
@@ -375,6 +442,47 @@ impl Op {
             | Self::Hash(H::Set(..) | H::Add(..) | H::AddFloat(..))
             | Self::Hash(H::Expire(..) | H::Persist(_)) => Effect::Writes,
         }
+    }
+
+    /// The lowest level that knows the operation. There is no wildcard, so a new one must choose.
+    pub fn level(&self) -> FormatLevel {
+        match self {
+            Self::Key(KeyOp::Attach { .. } | KeyOp::DescribeAttachment) => FormatLevel::ATTACHMENTS,
+            Self::Key(KeyOp::DefaultTtl | KeyOp::ApplyDefaultTtl(_)) => {
+                FormatLevel::EARLY_DEFAULT_TTL
+            }
+            Self::Key(
+                KeyOp::Kind
+                | KeyOp::Delete
+                | KeyOp::Expire(..)
+                | KeyOp::Persist
+                | KeyOp::Ttl
+                | KeyOp::ExpiresAt
+                | KeyOp::Describe
+                | KeyOp::Claim,
+            )
+            | Self::String(_)
+            | Self::List(_)
+            | Self::Set(_)
+            | Self::Sorted(_)
+            | Self::Hash(_)
+            | Self::Stream(_) => FormatLevel::VALUES,
+        }
+    }
+
+    /// Replaces a read of level 4 with one that says the same in a cluster which cannot have reached that level.
+    pub(crate) fn downgrade(&mut self) {
+        if *self == Self::Key(KeyOp::DescribeAttachment) {
+            *self = Self::Key(KeyOp::Describe);
+        } else if *self == Self::Key(KeyOp::DefaultTtl) {
+            *self = Self::Key(KeyOp::Kind);
+        }
+    }
+
+    /// Returns whether the operation may create its key, or replace the value.
+    #[doc(hidden)]
+    pub fn may_create(&self) -> bool {
+        self.effect() == Effect::Writes && !matches!(self, Self::Key(_))
     }
 
     /// Returns whether the operation may change its key.

@@ -27,7 +27,7 @@ pub enum Datum {
     Record(Record),
 }
 
-/// A collection, or a string with an expiry or chunks. Times are milliseconds since 1970.
+/// A collection, or a string with an expiry, chunks or an attachment. Times are milliseconds since 1970.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Record {
     pub(super) kind: Kind,
@@ -43,6 +43,19 @@ pub struct Record {
     pub(super) last_node: u64,
     /// The string, or the roots of the trees.
     pub(super) body: Bytes,
+    /// Since level 4. The wire form of a record is closed, so drafts lack this.
+    #[serde(skip)]
+    pub(super) attachment: Option<Attachment>,
+}
+
+/// The mark of a key that was attached to a lease. The [row of the lease](crate::lease) has the same timestamp, so
+/// apply needs to know nothing about leases.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Attachment {
+    /// The commit that attached the key.
+    pub(super) at: Timestamp,
+    /// True if it lasts through updates. Otherwise it lasts only through the removal of expired fields.
+    pub(super) is_sticky: bool,
 }
 
 /// The reason for which bytes are no record.
@@ -158,13 +171,28 @@ impl Record {
             generation: 0,
             last_node: 0,
             body,
+            attachment: None,
         }
     }
 
     pub(crate) fn encode_into(&self, out: &mut Vec<u8>) {
         let [expires, first, last] =
             [self.expires, self.first_field, self.last_field].map(Option::unwrap_or_default);
-        let numbers = [self.kind as u64, expires, first, last, self.generation, self.last_node];
+        let [sticky, plain] = match self.attachment {
+            Some(Attachment { at, is_sticky: true }) => [at.0, 0],
+            Some(Attachment { at, is_sticky: false }) => [0, at.0],
+            None => [0, 0],
+        };
+        let numbers = [
+            self.kind as u64,
+            expires,
+            first,
+            last,
+            self.generation,
+            self.last_node,
+            sticky,
+            plain,
+        ];
         for (tag, number) in (1..).zip(numbers).filter(|(_, number)| *number > 0) {
             out.push(tag);
             put_number(out, number);
@@ -174,15 +202,17 @@ impl Record {
     }
 
     pub(crate) fn decode(mut body: Bytes) -> Result<Self, Flaw> {
-        let mut numbers = [0_u64; 6];
+        let mut numbers = [0_u64; 8];
         while let tag @ 1.. = body.try_get_u8().map_err(|_| Flaw::Malformed)? {
             let number = numbers.get_mut(usize::from(tag) - 1).ok_or(Flaw::Unknown)?;
             *number = take_number(&mut body).ok_or(Flaw::Malformed)?;
         }
-        let [kind, times @ .., generation, last_node] = numbers;
+        let [kind, times @ .., generation, last_node, sticky, plain] = numbers;
         let kind = KINDS.into_iter().find(|known| *known as u64 == kind).ok_or(Flaw::Unknown)?;
         let [expires, first_field, last_field] = times.map(|time| (time > 0).then_some(time));
-        Ok(Self { kind, expires, first_field, last_field, generation, last_node, body })
+        let at = Timestamp(sticky.max(plain));
+        let attachment = (at.0 > 0).then_some(Attachment { at, is_sticky: sticky > 0 });
+        Ok(Self { kind, expires, first_field, last_field, generation, last_node, body, attachment })
     }
 }
 

@@ -9,7 +9,7 @@ use super::hash::{Hash, Watch};
 use super::list::List;
 use super::op::{KeyOp, Lifetime, Op, Script, StringOp};
 use super::output::{Done, Held, Kind, Output, Trial, ValueError};
-use super::record::{Datum, Record};
+use super::record::{Attachment, Datum, Record};
 use super::rows::{Fetch, Rows, Subtree, WORK_MAX, node_of};
 use super::set::{Draws, Set};
 use super::sorted::Sorted;
@@ -21,7 +21,7 @@ use super::tree::Tree;
 use crate::feed::Operation;
 use crate::id::{KeyspaceId, Timestamp};
 use crate::level::FormatLevel;
-use crate::op::Key;
+use crate::op::{Key, Value};
 
 /// A key with its value in memory, as far as it was needed.
 ///
@@ -40,6 +40,10 @@ pub(crate) struct Slot<'a> {
     is_stored_value: bool,
     /// True if the value is new and nothing was said about its expiry.
     is_fresh: bool,
+    /// The mark of a lease. Its timestamp is [`Timestamp::MAX`] from the operation that sets it until the commit.
+    attachment: Option<Attachment>,
+    /// The default TTL of the keyspace; known only where a leader tries operations.
+    pub(crate) default_ttl_ms: Option<u64>,
     /// The size of the stored value, even if it has expired.
     stored_size: Option<u64>,
     /// The timestamp of the stored row; known only where operations are tried, and are not stored.
@@ -60,6 +64,7 @@ pub(super) struct Parked {
     string: Text,
     trees: [Tree; 3],
     expires: Option<u64>,
+    is_fresh: bool,
     watch: Watch,
     draws: Draws,
     generation: u64,
@@ -74,9 +79,10 @@ impl Parked {
         fetch: Fetch<'_>,
         moment: Moment,
     ) -> Result<Slot<'_>, ValueError> {
-        let Self { kind, string, trees, expires, watch, draws, generation, work_left } = self;
+        let Self { kind, string, trees, expires, is_fresh, watch, draws, generation, work_left } =
+            self;
         let empty: Slot<'_> = Slot::open((keyspace, None), fetch, moment, work_left)?;
-        let mut slot = Slot { kind, string, trees, expires, watch, draws, ..empty };
+        let mut slot = Slot { kind, string, trees, expires, is_fresh, watch, draws, ..empty };
         slot.rows.generation = generation;
         slot.advance(moment).map(|()| slot)
     }
@@ -143,6 +149,8 @@ impl<'a> Slot<'a> {
             expires: None,
             is_stored_value: head.is_some(),
             is_fresh: false,
+            attachment: None,
+            default_ttl_ms: None,
             stored_size: None,
             version: Timestamp(0),
             level: FormatLevel::FIRST,
@@ -167,6 +175,7 @@ impl<'a> Slot<'a> {
 
     fn read(&mut self, mut record: Record, is_chunked: bool) -> Result<(), ValueError> {
         self.expires = record.expires;
+        self.attachment = record.attachment;
         (self.rows.generation, self.rows.last_node) = (record.generation, record.last_node);
         if record.kind == Kind::String {
             self.string =
@@ -209,9 +218,9 @@ impl<'a> Slot<'a> {
 
     /// Keeps the slot behind a trial that has succeeded. Apply counts only the last string as work.
     pub(super) fn park(self) -> Parked {
-        let Self { rows, kind, string, trees, expires, watch, draws, .. } = self;
+        let Self { rows, kind, string, trees, expires, is_fresh, watch, draws, .. } = self;
         let (generation, work_left) = (rows.generation, rows.work_left + string.unsaved_bytes());
-        Parked { kind, string, trees, expires, watch, draws, generation, work_left }
+        Parked { kind, string, trees, expires, is_fresh, watch, draws, generation, work_left }
     }
 
     /// Runs the updates of a transaction, each at its moment.
@@ -221,6 +230,20 @@ impl<'a> Slot<'a> {
             self.run(op)?;
         }
         Ok(())
+    }
+
+    /// Carries out the write of a transaction: its script, or else a put or delete.
+    pub(crate) fn commit(
+        &mut self,
+        value: Option<Value>,
+        script: Option<&Script>,
+    ) -> Result<(), ValueError> {
+        if let Some(script) = script {
+            self.replay(script)?;
+            return self.count_string();
+        }
+        self.clear();
+        value.map_or(Ok(()), |Value::String(value)| self.replace(value, Lifetime::Default))
     }
 
     /// Goes on at a later moment.
@@ -333,15 +356,38 @@ impl<'a> Slot<'a> {
         Ok(match op {
             KeyOp::Kind => self.kind.map_or(Output::None, Output::Kind),
             KeyOp::Claim => Output::None,
-            KeyOp::Describe => {
+            KeyOp::Describe | KeyOp::DescribeAttachment => {
                 let has_expiries = self.kind == Some(Kind::Hash) && self.trees[1].len() > 0;
-                let facts = [
+                let mut facts = alloc::vec![
                     self.exists().into(),
                     self.version.0,
                     self.size().unwrap_or(0),
                     has_expiries.into(),
                 ];
-                Output::Ints(facts.map(u64::cast_signed).into())
+                if *op == KeyOp::DescribeAttachment && self.level >= FormatLevel::ATTACHMENTS {
+                    facts.push(self.attachment.map_or(0, |mark| mark.at.0));
+                    facts.push(self.attachment.is_some_and(|mark| mark.is_sticky).into());
+                }
+                Output::Ints(facts.into_iter().map(u64::cast_signed).collect())
+            }
+            KeyOp::Attach { is_sticky } => {
+                if self.exists() {
+                    self.attachment =
+                        Some(Attachment { at: Timestamp::MAX, is_sticky: *is_sticky });
+                    self.is_fresh &= !is_sticky;
+                    self.rows.is_changed = true;
+                }
+                self.exists().into()
+            }
+            KeyOp::DefaultTtl => {
+                let is_usable = self.level >= FormatLevel::EARLY_DEFAULT_TTL;
+                self.default_ttl_ms.filter(|_| is_usable).map_or(Output::None, Output::from)
+            }
+            KeyOp::ApplyDefaultTtl(ms) => {
+                if self.is_fresh {
+                    self.end_at(Some(self.moment.resolve(Expiry::After(*ms))?));
+                }
+                Output::None
             }
             KeyOp::Delete => self.delete().into(),
             KeyOp::Expire(expiry, when) => {
@@ -422,7 +468,11 @@ impl<'a> Slot<'a> {
             Lifetime::Keep => (self.expires, self.is_fresh || !self.exists()),
             Lifetime::Until(expiry) => (Some(self.moment.resolve(expiry)?), false),
         };
+        let mut attachment = self.attachment.filter(|_| lifetime == Lifetime::Keep);
+        planted!(UpdateDropsAttachment, attachment = None);
+        planted!(PutKeepsAttachment, attachment = self.attachment);
         self.clear();
+        self.attachment = attachment;
         (self.kind, self.string) = (Some(Kind::String), Text::Whole(string));
         self.end_at(end);
         self.is_fresh = is_fresh;
@@ -445,6 +495,7 @@ impl<'a> Slot<'a> {
         }
         mem::take(&mut self.string).discard(&mut self.rows);
         (self.kind, self.expires, self.is_fresh, self.is_stored_value) = (None, None, false, false);
+        self.attachment = None;
         self.rows.is_changed = true;
     }
 
@@ -461,6 +512,18 @@ impl<'a> Slot<'a> {
         if self.is_fresh {
             self.expires = earlier(self.expires, from.resolve(Expiry::After(ttl_ms)).ok());
         }
+    }
+
+    /// Dates a new attachment of a key that has changed, or drops one that does not outlast the change.
+    pub(crate) fn settle_attachment(&mut self, commit_ts: Timestamp, is_sweep: bool) {
+        let Some(Attachment { at, is_sticky }) = self.attachment else { return };
+        let mut lasts = is_sticky || is_sweep;
+        if at == Timestamp::MAX {
+            // Only a hash changes without a write. For other types the version says the same as a plain mark.
+            lasts = is_sticky || self.kind == Some(Kind::Hash);
+        }
+        planted!(FieldSweepDropsAttachment, lasts &= !is_sweep);
+        self.attachment = lasts.then_some(Attachment { at: at.min(commit_ts), is_sticky });
     }
 
     /// Removes the key if it has expired, or else up to so many fields that have.
@@ -488,6 +551,16 @@ impl<'a> Slot<'a> {
     /// Bytes of the stored value and of the present one; none if there is none.
     pub(crate) fn sizes(&self) -> [Option<u64>; 2] {
         [self.stored_size, self.size()]
+    }
+
+    /// The length of the string; zero for any other type.
+    pub(crate) fn string_bytes(&self) -> u64 {
+        self.string.len()
+    }
+
+    /// [`Slot::sizes`] as a keyspace counts them: with the key, and zero if there is no value.
+    pub(crate) fn sizes_with(&self, key: &Key) -> [u64; 2] {
+        self.sizes().map(|size| size.map_or(0, |size| size + key.bytes.len() as u64))
     }
 
     /// The first millisecond in which something that the operations have seen is gone.
@@ -523,9 +596,15 @@ impl<'a> Slot<'a> {
             true => self.hash().expiry_span()?,
             false => (None, None),
         };
-        let Self { mut rows, string, trees, expires, .. } = self;
+        let Self { mut rows, string, trees, expires, attachment, .. } = self;
         let head = self.kind.map(|kind| {
             let chunks: Option<Tree> = match string {
+                Text::Whole(string) if kind == Kind::String && attachment.is_some() => {
+                    return Datum::Record(Record {
+                        attachment,
+                        ..Record::new(kind, expires, string)
+                    });
+                }
                 Text::Whole(string) if kind == Kind::String => {
                     return Datum::of_string(string, expires);
                 }
@@ -550,6 +629,7 @@ impl<'a> Slot<'a> {
                 generation,
                 last_node,
                 body,
+                attachment,
             })
         });
         let Rows { generation, written: nodes, garbage, freed, .. } = rows;

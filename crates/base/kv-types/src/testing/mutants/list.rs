@@ -756,4 +756,46 @@ declare_mutants! {
     ConfirmationIgnoresGrant = "confirmation-ignores-grant",
     /// A delete counts a hash whose last field has expired before the commit.
     EndIgnoresLastField = "end-ignores-last-field",
+
+    // Cluster time.
+    /// A leader issues timestamps although its clocks have jumped ahead and cluster time has not stepped yet.
+    IssuesBeforeStep = "issues-before-step",
+    /// A leader takes its own clock for the agreed time.
+    StepsOnOwnClock = "steps-on-own-clock",
+    /// A step may be longer than the limit.
+    StepLimitIgnored = "step-limit-ignored",
+    /// A step also skips a lag under which data was written.
+    InheritedLagSkipped = "inherited-lag-skipped",
+    /// A leader skips an outage again that the log has skipped already.
+    StepsTwice = "steps-twice",
+    /// An idle leader never raises the bound, so idle time counts as an outage.
+    NoIdleRaise = "no-idle-raise",
+    /// Retention counts the time that a step has skipped.
+    RetentionCountsGap = "retention-counts-gap",
+    /// The age of a lease includes the time that a step has skipped.
+    LeaseAgeCountsGain = "lease-age-counts-gain",
+    /// A restore does not advance cluster time past the source's.
+    RestoreDoesNotAdvance = "restore-does-not-advance",
+
+    // Attachments, default TTLs, quotas and tables.
+    /// An update of a string detaches it from its sticky lease.
+    UpdateDropsAttachment = "update-drops-attachment",
+    /// A put leaves a key attached to its sticky lease.
+    PutKeepsAttachment = "put-keeps-attachment",
+    /// The removal of an expired field detaches a hash from its lease.
+    FieldSweepDropsAttachment = "field-sweep-drops-attachment",
+    /// A backup includes a sticky key that was updated.
+    BackupKeepsStickyKeys = "backup-keeps-sticky-keys",
+    /// A transaction does not see the default TTL of a value that it has created.
+    DefaultTtlHidden = "default-ttl-hidden",
+    /// `RENAME` and `COPY` give a persistent key the default TTL.
+    CopyTakesDefaultTtl = "copy-takes-default-ttl",
+    /// A transaction is not charged for the zeros with which it pads a string.
+    OffsetNotCharged = "offset-not-charged",
+    /// A full keyspace rejects a transaction that adds nothing.
+    ShrinkingTransactionRefused = "shrinking-transaction-refused",
+    /// A full keyspace accepts stream entries as if they were the state of a consumer group.
+    StreamEntriesExempt = "stream-entries-exempt",
+    /// Redis `SELECT` creates a keyspace that inherits the tables of a dropped one.
+    SelectSkipsVacate = "select-skips-vacate",
 }
