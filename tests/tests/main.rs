@@ -34,6 +34,7 @@ mod recovery;
 mod redis;
 mod releases;
 mod replies;
+mod rules;
 mod scans;
 mod security;
 mod sql;

@@ -36,6 +36,11 @@ fn zones_are_assigned_and_preferred() {
 }
 
 #[test]
+fn cluster_time_is_shown() {
+    run_page_with_cluster("docs/operating/time.md", "");
+}
+
+#[test]
 fn a_stopped_node_is_verified_and_salvaged() {
     run_page_with_cluster("docs/operating/disaster-recovery.md", STOPPED_NODE);
 }

@@ -60,6 +60,26 @@ fn each_zone_is_lost_in_turn_and_all_shards_keep_serving() {
     }
 }
 
+#[test]
+fn nodes_without_a_zone_do_not_hide_that_a_removal_gives_up_replicas() {
+    let mut cluster = Cluster::builder(3).options(&["--shards", "2"]).prepare();
+    for at in 0..3 {
+        let mut command = cluster.command(at);
+        command.arg(format!("--zone=z{at}"));
+        cluster.start_with(at, command);
+    }
+    cluster.wait_until_ready();
+    await_survivable(&cluster);
+    (0..2).for_each(|_| _ = cluster.start_another(true));
+    wait::until("both have joined", || {
+        (cluster.client().map().ok()?.map.members.len() == 5).then_some(())
+    });
+    cluster.kv("cluster remove-node n3 --no-wait").exits(2).says("zone").says("--force");
+    cluster.kv("cluster remove-node n3 --force").succeeds();
+    let status: String = cluster.kv("cluster status").succeeds().says("set-zone").stdout;
+    assert!(!status.contains("being created"), "{status}");
+}
+
 /// The setup that the manual describes for machines with many cores.
 #[test]
 #[ignore = "slow"]

@@ -1,0 +1,82 @@
+//! Files that an importer could misread, and commands that could hide a result.
+
+use std::fs;
+
+use kv_tests::process::Process;
+use kv_tests::wait;
+
+use super::{sql, start};
+
+#[test]
+fn an_expired_record_leaves_the_live_key_alone() {
+    let cluster = start();
+    cluster.kv("").input("hash set h a 1 b 2\nput s live\n").succeeds();
+    let records = r#"{"key":"h","type":"hash","field":"z","value":"old","expires":"2020-01-01T00:00:00Z"}
+{"key":"s","value":"old","expires":"2020-01-01T00:00:00Z"}"#;
+    cluster.kv("import - --format jsonl").input(records).succeeds().says("expired");
+    cluster.kv("hash fields h").succeeds().prints("a\t1\nb\t2\n");
+    cluster.check_values(&[("s", Some("live"))]);
+}
+
+#[test]
+fn a_table_import_has_all_rows_or_stops() {
+    let cluster = start();
+    let import = |name: &str, content: &str, options: &str| {
+        fs::write(cluster.path(name), content).unwrap();
+        cluster.kv(&format!("import {name} --table {} {options}", &name[..1]))
+    };
+    import("a.csv", ",name,state\n0,Ann,ID\n1,Bob,CA\n2,Cy,NY\n", "").succeeds();
+    sql(&cluster, "SELECT name FROM a").succeeds().prints("name\nAnn\nBob\nCy\n");
+    import("b.csv", "name,cols\nann,a\nbob,b\ncy,x|id|y\ndi,p|q|r\n", "").succeeds();
+    sql(&cluster, "SELECT count(*) AS n FROM b").succeeds().prints("n\n4\n");
+    let quotes: &str = "id\tname\n1\t\"Weird Al\n2\tBob\n3\t12\"\n";
+    import("c.tsv", quotes, "").exits(2).says("--quotes");
+    import("c.tsv", quotes, "--quotes literal").succeeds();
+    sql(&cluster, "SELECT count(*) AS n FROM c").succeeds().prints("n\n3\n");
+}
+
+#[test]
+fn a_batch_reports_a_line_that_was_not_applied() {
+    let cluster = start();
+    cluster.kv("put done/1 x").succeeds();
+    let batch = |options: &str| {
+        cluster.kv("batch").line(options).input("put done/1 y --nx\ncounter add bal 30\n")
+    };
+    batch("").succeeds().says("not applied").says("if-absent");
+    assert_eq!(batch("--output json").succeeds().json()["not_applied"], serde_json::json!([1]));
+    cluster.check_values(&[("done/1", Some("x")), ("bal", Some("60"))]);
+}
+
+#[test]
+fn conditions_and_listings_know_all_types() {
+    let cluster = start();
+    cluster.kv("").input("hash set k/hash a 1\nput k/string v\n").succeeds();
+    cluster.kv("batch").input("if-absent k/hash\nput wrong 1\n").exits(1);
+    cluster.kv("txn --file -").input("keys k/\n").succeeds().says("k/hash").says("k/string");
+    let scanned = cluster.kv("txn --file -").input("scan --prefix k/\n").succeeds();
+    assert!(
+        !scanned.stdout.contains("k/hash") && scanned.stderr.contains("keys"),
+        "{}",
+        scanned.all()
+    );
+    let api = crate::http::api::Api::at(cluster.ports(0).http);
+    let plan = serde_json::json!({ "if": [{ "key": "k/hash", "exists": true }], "then": [{ "op": "put", "key": "right", "value": "1" }] });
+    api.post("/v1/txn", &plan).ok();
+    cluster.check_values(&[("wrong", None), ("right", Some("1"))]);
+}
+
+#[test]
+fn a_watch_command_gets_the_value_from_a_keys_only_feed() {
+    let cluster = start();
+    cluster.kv("feed on --keys-only").succeeds();
+    let before = cluster.client().put("other", "1").unwrap();
+    let watch = cluster
+        .kv(&format!("watch cfg --after {} -- sh -c", before.0))
+        .arg("cat >new; mv new app.conf");
+    let _watch = Process::start_with_output(watch.into_command(), &cluster.path("watch.log"));
+    cluster.kv("put cfg hello").succeeds();
+    assert_eq!(
+        wait::until("the command has run", || fs::read_to_string(cluster.path("app.conf")).ok()),
+        "hello"
+    );
+}

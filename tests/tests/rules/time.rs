@@ -1,0 +1,181 @@
+//! Outages of days. The first life of a node runs with a clock in the past, so the second has the real time.
+
+use std::process::Command;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use kv_tests::cluster::Cluster;
+use kv_tests::release::{FOURTH, Release};
+use kv_tests::run::{Printed, Run};
+use kv_tests::wait;
+
+use super::sql;
+
+const LARGE_BYTES: usize = 200_000;
+
+/// Starts all nodes with clocks that are `offset` from the real one.
+fn start_at(cluster: &mut Cluster, offset: &str, command: impl Fn(Command) -> Command) {
+    let library =
+        Run::new(Command::new("faketime")).line("-m -f +0 printenv LD_PRELOAD").succeeds().stdout;
+    for at in 0..cluster.size() {
+        let mut command: Command = command(cluster.command(at));
+        command
+            .env("LD_PRELOAD", library.trim())
+            .env("FAKETIME", offset)
+            .env("FAKETIME_DONT_FAKE_MONOTONIC", "1");
+        cluster.start_with(at, command);
+    }
+    cluster.wait_until_ready();
+}
+
+fn restart_all(cluster: &mut Cluster) {
+    (0..cluster.size()).for_each(|at| cluster.kill(at));
+    (0..cluster.size()).for_each(|at| cluster.restart(at));
+}
+
+/// The seconds by which the version of a write is behind the real time.
+fn lag_of_a_write(cluster: &Cluster) -> u64 {
+    let now = || SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_secs();
+    let (before, version) = (now(), cluster.client().put("probe", "1").unwrap().millis() / 1_000);
+    assert!(version <= now() + 5, "cluster time is ahead");
+    before.saturating_sub(version)
+}
+
+/// A restore into a new cluster must have a key that was just given a TTL, with that TTL.
+fn check_new_ttl_survives_a_restore(cluster: &Cluster) {
+    cluster.kv("put session 1 --ttl 630s").succeeds();
+    cluster.kv("backup manual").succeeds();
+    let target = Cluster::start(1);
+    target.kv("restore").arg(cluster.path("manual")).succeeds();
+    let left_ms: u64 =
+        target.kv("ttl session --output json").succeeds().json()["result"].as_u64().unwrap();
+    assert!((500_000..=640_000).contains(&left_ms), "{left_ms}");
+}
+
+#[test]
+#[ignore = "needs faketime"]
+fn a_cluster_that_was_off_for_a_weekend_has_the_right_time() {
+    let backups = tempfile::tempdir().unwrap();
+    let options =
+        ["--backup-continuous", "--backup-to", backups.path().to_str().unwrap(), "--shards", "4"];
+    let mut cluster = Cluster::builder(3).frontends().options(&options).prepare();
+    start_at(&mut cluster, "-63h", |command| command);
+    let restore_point = |cluster: &Cluster| {
+        let now: u64 = cluster.client().begin_read_only().unwrap().timestamp().millis();
+        wait::until("there is a new restore point", || {
+            std::thread::sleep(Duration::from_millis(300));
+            let status = Printed::from(&cluster.kv("cluster status --output json").output());
+            let status: serde_json::Value = status.stdout.parse().ok()?;
+            (status["backups"]["newest_ms"].as_u64() > Some(now)).then_some(())
+        });
+    };
+    cluster.kv("feed on").succeeds();
+    let lease: String = cluster.kv("lease grant 10m").succeeds().stdout.trim().to_owned();
+    let script = format!(
+        "put login 1 --ttl 5m\nput month 1 --ttl 30d\nput leased 1 --lease {lease}\nput gone 1\n"
+    );
+    cluster.kv("").input(script).succeeds();
+    // Random bytes, so that a copy of them shows in the size of the change files.
+    cluster.shell(&format!("head -c {LARGE_BYTES} /dev/urandom | kv put large --stdin")).succeeds();
+    // The second point makes sure that no file with that value is still being written.
+    (0..2).for_each(|_| restore_point(&cluster));
+    let change_bytes =
+        || kv_tests::content(&backups.path().join("changes")).values().map(Vec::len).sum::<usize>();
+    let bytes_before: usize = change_bytes();
+    let friday = cluster.client().put("w/first", "1").unwrap();
+    cluster.kv("").input("put w/second 1\ndelete gone\n").succeeds();
+    cluster.kv("cluster time").succeeds();
+
+    restart_all(&mut cluster);
+    assert!(lag_of_a_write(&cluster) <= 5);
+    cluster.check_values(&[("login", None), ("month", Some("1")), ("leased", Some("1"))]);
+    cluster.kv("ttl month").succeeds().says("27");
+    cluster.kv("cluster time").succeeds();
+    cluster.kv("put w/third 1").succeeds();
+    cluster
+        .kv(&format!("watch --prefix w/ --after {} --count 2", friday.0))
+        .succeeds()
+        .says("w/second")
+        .says("w/third");
+    cluster.kv(&format!("undelete --prefix gone --at {} --yes", friday.0)).succeeds();
+    let mut redis = cluster.redis(0);
+    let seconds: u64 = redis.ask(&["TIME"])[0].parse().unwrap();
+    redis.say(&format!("XADD s MINID {}000 * a 1", seconds - 600));
+    assert_eq!(redis.say("XLEN s"), "1");
+    sql(&cluster, &format!("SELECT unixepoch() + 5 >= {seconds} AS right_time"))
+        .succeeds()
+        .prints("right_time\n1\n");
+    check_new_ttl_survives_a_restore(&cluster);
+
+    restore_point(&cluster);
+    let target = Cluster::start(1);
+    target.kv("restore").arg(backups.path()).succeeds();
+    target.check_values(&[
+        ("w/second", Some("1")),
+        ("w/third", Some("1")),
+        ("gone", Some("1")),
+        ("login", None),
+    ]);
+    assert!(
+        change_bytes() - bytes_before < LARGE_BYTES,
+        "the backup has lost its feed, and copied the keyspace"
+    );
+}
+
+#[test]
+#[ignore = "needs faketime"]
+fn an_outage_beyond_the_limit_is_reported_and_left_to_the_operator() {
+    let mut cluster = Cluster::builder(1).prepare();
+    start_at(&mut cluster, "-30d", |command| command);
+    cluster.kv("put login 1 --ttl 1h").succeeds();
+    restart_all(&mut cluster);
+    assert!(lag_of_a_write(&cluster) > 29 * 86_400);
+    cluster.check_values(&[("login", Some("1"))]);
+    cluster.kv("cluster time").exits(1).says("kv cluster time --step");
+    wait::until("doctor says so", || {
+        Printed::from(&cluster.kv("doctor").output()).stdout.find("kv cluster time")
+    });
+    wait::until("the log says so", || cluster.node(0).log().find("kv cluster time --step"));
+    check_new_ttl_survives_a_restore(&cluster);
+
+    cluster.kv("cluster time --step --yes").succeeds();
+    assert!(lag_of_a_write(&cluster) <= 5);
+    cluster.check_values(&[("login", None)]);
+    cluster.kv("cluster time").succeeds();
+}
+
+#[test]
+#[ignore = "needs faketime and the binaries of release 0.4.0"]
+fn a_lagging_cluster_of_the_fourth_release_upgrades_without_losing_a_key() {
+    let old = Release::build(FOURTH);
+    let mut cluster = Cluster::builder(3).level(FOURTH.level).options(&["--shards", "4"]).prepare();
+    start_at(&mut cluster, "-2h", |command| old.kv_node(&command));
+    cluster.kv("put before 1").succeeds();
+    (0..3).for_each(|at| cluster.kill(at));
+    start_at(&mut cluster, "+0", |command| old.kv_node(&command));
+    let old_kv =
+        |line: &str| Run::new(old.kv()).arg("--endpoints").arg(cluster.endpoints()).line(line);
+    let lease: String = old_kv("lease grant 20m").succeeds().stdout.trim().to_owned();
+    old_kv("").input(format!("put leased 1 --lease {lease}\nput session 1 --ttl 20m\n")).succeeds();
+    old_kv("sql")
+        .arg("CREATE TABLE t (id INTEGER PRIMARY KEY); INSERT INTO t VALUES (1)")
+        .succeeds();
+
+    for at in 0..3 {
+        cluster.stop(at);
+        cluster.restart(at);
+        cluster.wait_until_ready();
+    }
+    cluster.kv("cluster upgrade").succeeds();
+    restart_all(&mut cluster);
+    assert!(lag_of_a_write(&cluster) > 6_000);
+    cluster.check_values(&[("before", Some("1")), ("leased", Some("1")), ("session", Some("1"))]);
+    sql(&cluster, "SELECT id FROM t").succeeds().prints("id\n1\n");
+    // Not even a step ends the lease.
+    wait::until("the step is made", || {
+        cluster.kv("cluster time --step --yes").output().status.success().then_some(())
+    });
+    restart_all(&mut cluster);
+    cluster.kv(&format!("lease show {lease}")).succeeds().says("leased");
+    cluster.kv(&format!("lease revoke {lease}")).succeeds();
+    cluster.check_values(&[("leased", None)]);
+}
