@@ -53,17 +53,17 @@ fn a_default_ttl_spares_a_sticky_key_and_is_announced_for_others() {
 fn neither_an_unchanged_value_nor_an_expired_field_detaches_a_key() {
     let cluster = start();
     let (client, lease) = (cluster.client(), grant(&cluster));
-    client.hash("same").set([("a", "1")]).unwrap();
+    client.hash("same").set("a", "1").unwrap();
     let mut txn = client.begin().unwrap();
     txn.hash("same").remove(["missing"]).unwrap();
-    txn.hash("fields").set([("a", "1"), ("b", "2")]).unwrap();
+    ["a", "b"].into_iter().for_each(|field| _ = txn.hash("fields").set(field, "1").unwrap());
     txn.hash("fields").expire("a", Duration::from_millis(200)).unwrap();
     ["same", "fields"].into_iter().for_each(|key| txn.attach(lease.parse().unwrap(), key).unwrap());
     let version = txn.commit().unwrap();
     wait::until("the field is collected", || {
-        let listed =
-            client.begin_read_only().unwrap().keys(kv_client::KeyRange::prefix("fields")).next();
-        (Some(listed.unwrap().unwrap().version) > version).then_some(())
+        let mut keys =
+            client.begin_read_only().unwrap().keys(kv_client::KeyRange::prefix("fields"));
+        (Some(keys.next_page().unwrap()?[0].version) > version).then_some(())
     });
     cluster.kv(&format!("lease revoke {lease}")).succeeds();
     cluster.kv("count").succeeds().prints("0\n");

@@ -33,6 +33,8 @@ const DAY_MS: u64 = 24 * HOUR_MS;
 const OUTAGES_MS: [u64; 5] = [8_000, 5 * MINUTE_MS, 2 * HOUR_MS, 3 * DAY_MS, 6 * DAY_MS];
 /// No episode runs for this long, so a lease or TTL of this length must survive it.
 const LONG_MS: u64 = HOUR_MS;
+/// The requests of the busy period that ends an episode.
+const BUSY_TIMESTAMPS: u32 = 400;
 /// The running time that one power loss can hide: an idle leader's pause between two raises, and the downtime.
 const HIDDEN_MS_MAX: u64 = MINUTE_MS + 20_000;
 
@@ -84,8 +86,10 @@ pub(in crate::kv) fn client(
     tasks::client(scenario, &boot, |store| async move {
         let leases: Leases<Store> =
             patiently(&store, || set_up(&store)).await.expect("the setup is valid");
-        let has_power_losses: bool =
-            own.faults.iter().any(|fault| fault.kind() == FaultKind::PowerLoss);
+        let has_power_losses: bool = own
+            .faults
+            .iter()
+            .any(|fault| matches!(fault.kind(), FaultKind::PowerLoss | FaultKind::Crash));
         let client = Client {
             store: store.clone(),
             leases,
@@ -232,6 +236,10 @@ impl Client {
         }
         self.check_expiry("new", self.put_expiring("new", LONG_MS).await?).await?;
         self.check_data(stored).await?;
+        // The calendar checks each of these.
+        for _ in 0..BUSY_TIMESTAMPS {
+            self.timestamp().await?;
+        }
         tasks::judge(&self.store, NAME, Some(Proof::Outage), None);
         Ok(())
     }

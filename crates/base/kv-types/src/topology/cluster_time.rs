@@ -88,7 +88,8 @@ impl TimeRecord {
     /// The time to which this raise steps by itself, if it does.
     pub fn step_target(&self, command: &TimedRaise, before: Timestamp) -> Option<u64> {
         let paced = command.raise.apply(before);
-        let mut known_lag_ms = self.lag_ms;
+        // A lag within the margin of a failover is skipped too, or those of several short outages would add up.
+        let mut known_lag_ms = self.lag_ms.map(|lag_ms| if lag_ms > AHEAD_MS { lag_ms } else { 0 });
         planted!(InheritedLagSkipped, known_lag_ms = Some(0));
         let missed_ms = command.lag_of(paced)?.saturating_sub(known_lag_ms?);
         let mut step_max_ms = command.step_max_ms;

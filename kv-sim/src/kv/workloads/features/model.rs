@@ -34,7 +34,7 @@ pub(super) struct Entry {
     pub(super) version: Timestamp,
     pub(super) lease: Option<LeaseId>,
     /// True if it stays attached to its lease through updates.
-    is_sticky: bool,
+    pub(super) is_sticky: bool,
     /// True if garbage collection may give it a new version, by removing expired fields.
     pub(super) has_expiring_fields: bool,
     /// True if it was created or replaced without a TTL, until the commit gives it the default one.

@@ -102,7 +102,8 @@ impl Tenant {
             stop => stop,
         })?;
         for (key, entry) in &mut observed.keys {
-            entry.lease = expected.keys[key].lease;
+            (entry.lease, entry.is_sticky) =
+                (expected.keys[key].lease, expected.keys[key].is_sticky);
             if entry.version > began {
                 tasks::note(&self.admin.store, tasks::Event::Written(self.key(key)));
             }

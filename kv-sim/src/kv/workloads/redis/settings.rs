@@ -90,6 +90,10 @@ impl Workload for Settings {
         tasks::client(scenario, &boot, |store| async move {
             let mistake = operate(&store).await.unwrap_or_else(|error| Some(error.to_string()));
             tasks::judge(&store, NAME, Some(Proof::Query), mistake);
+            // The cases take a few seconds, and a valid run needs more operations than they have.
+            while store.next_operation(30 * MILLISECOND, &mut Rng::fork(0, "idle", 0)).await {
+                _ = tasks::timestamp(&store).await;
+            }
             tasks::finish(&store, &own, share).await;
         })
     }
