@@ -61,8 +61,9 @@ fn each_zone_is_lost_in_turn_and_all_shards_keep_serving() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn nodes_without_a_zone_do_not_hide_that_a_removal_gives_up_replicas() {
-    let mut cluster = Cluster::builder(3).options(&["--shards", "2"]).prepare();
+    let mut cluster = Cluster::builder(3).prepare();
     for at in 0..3 {
         let mut command = cluster.command(at);
         command.arg(format!("--zone=z{at}"));

@@ -60,7 +60,7 @@ fn conditions_and_listings_know_all_types() {
         scanned.all()
     );
     let api = crate::http::api::Api::at(cluster.ports(0).http);
-    let plan = serde_json::json!({ "if": [{ "key": "k/hash", "exists": true }], "then": [{ "op": "put", "key": "right", "value": "1" }] });
+    let plan = serde_json::json!({ "if": [{ "key": "k/hash", "exists": true }], "then": [{ "put": { "key": "right", "value": "1" } }] });
     api.post("/v1/txn", &plan).ok();
     cluster.check_values(&[("wrong", None), ("right", Some("1"))]);
 }

@@ -95,7 +95,8 @@ fn a_daemon_of_a_job_is_stopped_on_request() {
     let cluster = start();
     let job: &str = "setsid sh -c 'echo $$ >pid; exec sleep 600' >/dev/null 2>&1 & until [ -s pid ]; do sleep .05; done";
     cluster.kv("lock nightly --kill-descendants -- sh -c").arg(job).succeeds();
-    cluster.shell("! kill -0 $(cat pid)").succeeds();
+    // In a container, nobody may be there to collect it.
+    cluster.shell("! grep -qs '^State:.[^Z]' /proc/$(cat pid)/status").succeeds();
 }
 
 #[test]

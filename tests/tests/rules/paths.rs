@@ -155,7 +155,7 @@ impl<'a> Cell<'a> {
                 import("keys.jsonl", record.to_string(), "")
             }
             Path::Table => import("rows.csv", format!("id,u,pad\n1,same,{pad}\n"), "--table t"),
-            Path::Rdb => self.cluster.kv("import keys.rdb"),
+            Path::Rdb => self.kv("import keys.rdb"),
             Path::Restore => self.cluster.kv(&format!("restore backups --only db{}", self.database)),
             Path::Undelete => self.kv(&format!("undelete --prefix {KEY} --at {} --yes", self.past)),
         };
@@ -204,11 +204,11 @@ impl<'a> Cell<'a> {
 
 /// Runs a check for each path that `applies`.
 fn for_each_path(has_ttl: bool, applies: impl Fn(Path) -> bool, check: impl Fn(&Cell<'_>)) {
-    // An RDB file holds all databases, so it is made while the others are still empty.
-    let mut paths: Vec<Path> = PATHS.into_iter().filter(|path| applies(*path)).collect();
-    paths.sort_by_key(|path| *path != Path::Rdb);
     let cluster: Cluster = Cluster::builder(1).frontends().options(&["--shards", "1"]).start();
-    paths.into_iter().for_each(|path| check(&Cell::new(&cluster, path, has_ttl)));
+    PATHS
+        .into_iter()
+        .filter(|path| applies(*path))
+        .for_each(|path| check(&Cell::new(&cluster, path, has_ttl)));
 }
 
 #[test]
@@ -309,7 +309,13 @@ fn a_missing_permission_rejects_a_write_on_every_path() {
         cluster.kv(&format!("--secret-file root.token role {change}")).succeeds();
     }
     wait::until("anyone may read", || cluster.client().get("any").ok());
-    cells
-        .iter()
-        .for_each(|cell| cell.is_rejected(&["anonymous", "NOAUTH", "NOPERM", "credentials"]));
+    cells.iter().for_each(|cell| {
+        cell.is_rejected(&[
+            "needs write access",
+            "needs admin access",
+            "NOAUTH",
+            "NOPERM",
+            "not logged in",
+        ])
+    });
 }

@@ -28,9 +28,8 @@ fn tables_that_share_keys_are_announced_and_not_deleted_together() {
     let cluster = start();
     sql(&cluster, "CREATE TABLE users (n INTEGER) PREFIX 'user'").succeeds();
     sql(&cluster, "CREATE TABLE roles (n INTEGER) PREFIX 'user_roles'").succeeds().says("overlaps");
-    sql(&cluster, "INSERT INTO roles VALUES ('user_roles1', 1); DROP TABLE users WITH DATA")
-        .exits(2)
-        .says("'roles'");
+    sql(&cluster, "INSERT INTO roles VALUES ('user_roles1', 1)").succeeds();
+    sql(&cluster, "DROP TABLE users WITH DATA").exits(2).says("'roles'");
     sql(&cluster, "SELECT n FROM roles").succeeds().prints("n\n1\n");
 }
 
