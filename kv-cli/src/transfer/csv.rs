@@ -89,10 +89,9 @@ impl Table {
         quotes: Option<Quotes>,
     ) -> Result<Self, String> {
         let needed = &columns.names()[..2];
-        let mut first: Option<String> = None;
+        let mut above: Vec<String> = Vec::new();
         for title_count in 0..=TITLES_MAX {
             let Some(line) = lines.next_filled()? else { break };
-            first.get_or_insert_with(|| quoted(line.as_bytes()));
             for delimiter in DELIMITERS {
                 let is_padded = line.split(delimiter).skip(1).all(|name| name.starts_with(' '));
                 let dialect = Dialect { delimiter, is_padded, quotes };
@@ -100,17 +99,26 @@ impl Table {
                 let has =
                     |name: &&str| header.iter().any(|it| it.trim().eq_ignore_ascii_case(name));
                 if needed.iter().all(has) {
+                    let is_adjacent = lines.number == title_count as u64 + 1;
+                    if is_adjacent && dialect.is_table(&above, header.len()) {
+                        return Err(format!(
+                            "line {} could be the header, but the lines above it look like rows; load all rows \
+                             with --table NAME, select two columns with --key and --value, or remove those lines",
+                            lines.number
+                        ));
+                    }
                     let places = places(&header, columns)
                         .map_err(|it| format!("line {}: {it}", lines.number))?;
                     return Ok(Self { dialect, header, places, title_count });
                 }
             }
+            above.push(line);
         }
         Err(format!(
             "no header names the columns '{}', and the file begins with {}; load its rows with \
              --table NAME, select two columns with --key and --value, or pass --no-header",
             needed.join("' and '"),
-            first.unwrap_or_default()
+            above.first().map(|line| quoted(line.as_bytes())).unwrap_or_default()
         ))
     }
 
@@ -185,6 +193,15 @@ impl Dialect {
         more: impl FnMut() -> Result<Option<String>, String>,
     ) -> Result<Vec<String>, String> {
         self.split_with(text, more, |cell, _| cell)
+    }
+
+    /// Returns whether the lines are a header and at least one row, with a value in each of `width` columns.
+    fn is_table(self, lines: &[String], width: usize) -> bool {
+        let is_full = |line: &String| {
+            let row = self.split(line.clone(), || Ok(None)).unwrap_or_default();
+            row.len() == width && row.iter().all(|cell| !cell.is_empty())
+        };
+        lines.len() > 1 && lines.iter().all(is_full)
     }
 
     /// Like [`Self::split`], but `convert` gets each cell and whether it was quoted.

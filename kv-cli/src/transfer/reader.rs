@@ -1,6 +1,7 @@
 //! The checked records of a file of either format.
 
 use std::io::Read;
+use std::time::SystemTime;
 
 use kv_client::Bytes;
 use kv_transfer::record::{Item, Record};
@@ -25,8 +26,8 @@ pub(super) struct Records<'a, R> {
     columns: Columns<'a>,
     /// None for JSON lines.
     table: Option<Table>,
-    /// The key and the next index, if the last record was of a list.
-    list: Option<(Bytes, i64)>,
+    /// The key, the next index and the expiry, if the last record was of a list.
+    list: Option<(Bytes, i64, Option<SystemTime>)>,
 }
 
 impl<'a, R: Read> Records<'a, R> {
@@ -75,8 +76,8 @@ impl<'a, R: Read> Records<'a, R> {
             None => jsonl::read(&line, self.columns)?,
         };
         let Some(record) = cells.map(Record::of).transpose()? else { return Ok(None) };
-        let expected =
-            self.list.take().filter(|(key, _)| *key == record.key).map_or(0, |(_, next)| next);
+        let list = self.list.take().filter(|(key, ..)| *key == record.key);
+        let (expected, expires) = list.map_or((0, record.expires), |(_, next, end)| (next, end));
         if let Item::Element { index, .. } = record.item {
             if index != expected {
                 return Err(format!(
@@ -84,7 +85,14 @@ impl<'a, R: Read> Records<'a, R> {
                      consecutive and in order"
                 ));
             }
-            self.list = Some((record.key.clone(), index + 1));
+            // Expired records are skipped, and the rest would be appended to the list that is there.
+            let has_expired = |end: &SystemTime| *end <= SystemTime::now();
+            if record.expires != expires && expires.iter().chain(&record.expires).any(has_expired) {
+                return Err("only some elements of this list have expired; give all of them \
+                            the same value for 'expires'"
+                    .into());
+            }
+            self.list = Some((record.key.clone(), index + 1, record.expires));
         }
         Ok(Some(record))
     }

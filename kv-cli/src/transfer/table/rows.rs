@@ -136,9 +136,16 @@ impl Header {
             .enumerate()
             .find(|(_, header)| header.width() > 0 && !header.begins_with("sep="))?;
         if let Some((at, keyed)) = keyed {
-            let first_fits = first.width() > 1 && !first.begins_with("# ") && first.fits(head);
+            let is_table = first.width() > 1 && !first.begins_with("# ");
+            let first_fits = is_table && first.fits(head);
+            // "ID" is also a state and a country. A header seldom begins with a number, or resembles its neighbours.
+            let may_be_data = is_number(&keyed.names[0])
+                || (at > first_at && is_table && first.cell_count == keyed.cell_count)
+                || candidates.get(at + 1).is_some_and(|row| keyed.resembles(row));
+            let begins_with_key =
+                KEY_NAMES.iter().any(|name| position(&keyed.names, name) == Some(0));
             if at <= first_at || !first_fits {
-                return Some(keyed);
+                return (begins_with_key || !may_be_data).then_some(keyed);
             }
             if keyed.dialect.delimiter == first.dialect.delimiter && !keyed.has_number() {
                 return None;
@@ -169,8 +176,17 @@ impl Header {
         true
     }
 
+    /// Returns whether a cell differs from the one below it only in digits, as dates and serial numbers do.
+    fn resembles(&self, row: &Self) -> bool {
+        let shape = |cell: &str| cell.replace(|char: char| char.is_ascii_digit(), "0");
+        let is_alike = |(name, cell): (&String, &String)| {
+            name.contains(|char: char| char.is_ascii_digit()) && shape(name) == shape(cell)
+        };
+        self.names.iter().zip(&row.names).any(is_alike)
+    }
+
     fn has_number(&self) -> bool {
-        self.names.iter().any(|name| name.parse().is_ok_and(f64::is_finite))
+        self.names.iter().any(|name| is_number(name))
     }
 
     fn has(&self, name: &str) -> bool {
@@ -229,6 +245,10 @@ impl Header {
         }
         Ok(Some(cells))
     }
+}
+
+fn is_number(name: &str) -> bool {
+    name.parse().is_ok_and(f64::is_finite)
 }
 
 fn repeated(name: &str) -> String {
