@@ -88,9 +88,13 @@ impl Format {
         let mut seconds: i64 = (now.millis() / 1_000).cast_signed();
         for (place, argument) in arguments.iter().enumerate() {
             let offset: Option<i64> = match &argument.steps[..] {
-                [Step::Constant(Scalar::Text(text))] if place == 0 => {
-                    text.eq_ignore_ascii_case(b"now").then_some(0)
+                [Step::Constant(Scalar::Text(text))]
+                    if place == 0 && text.eq_ignore_ascii_case(b"now") =>
+                {
+                    Some(0)
                 }
+                // In SQLite the first argument is a time, but `now_iso` has it in its name.
+                _ if place == 0 && !matches!(self, Self::Iso) => None,
                 [Step::Constant(Scalar::Text(text))] => offset_seconds(&text.to_ascii_lowercase()),
                 _ => None,
             };
