@@ -314,6 +314,11 @@ impl Node {
         self.core.map.as_ref()
     }
 
+    /// The milliseconds by which this machine's clock is ahead of those of the members; zero unless it is wrong.
+    pub fn clock_error_ms(&self) -> i64 {
+        self.core.certain_clock_error().unwrap_or(0)
+    }
+
     /// The newest zones that the node knows.
     pub fn zones(&self) -> &crate::zones::Zones {
         self.core.zones()

@@ -100,7 +100,7 @@ fn propose_stamped(
     mut work: AwaitingTimestamp,
     commit_ts: Timestamp,
 ) {
-    let moment = Moment::new(commit_ts, core.clocks().wall);
+    let moment: Moment = core.moment(commit_ts);
     match &work.work {
         Work::Write { op: WriteOp::Update { op, .. }, .. } if !may_end_wait(op) => {}
         Work::Write { op, .. } => core.wake(op.key()),

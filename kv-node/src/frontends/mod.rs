@@ -11,6 +11,7 @@ mod unready;
 use std::convert::Infallible;
 use std::net::{SocketAddr, TcpListener};
 use std::sync::Arc;
+use std::sync::atomic::AtomicI64;
 use std::thread;
 use std::time::Duration;
 
@@ -47,12 +48,14 @@ pub(crate) struct Frontends {
     pub(crate) etcd: Option<TcpListener>,
 }
 
-/// The conditions under which the frontends send their clients to other nodes.
+/// What the frontends must know about their node: when to send clients elsewhere, and whether its clock is wrong.
 #[derive(Clone, Debug)]
 pub(crate) struct Availability {
     pub(crate) shutdown: Shutdown,
     /// The verdict of the node's [`kv_gate::IsolationDetector`].
     pub(crate) is_isolated: watch::Receiver<bool>,
+    /// See [`kv_core::node::Node::clock_error_ms`].
+    pub(crate) clock_error_ms: Arc<AtomicI64>,
 }
 
 impl Availability {

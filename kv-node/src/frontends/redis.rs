@@ -9,6 +9,7 @@ use std::future::poll_fn;
 use std::io;
 use std::pin::{Pin, pin};
 use std::rc::Rc;
+use std::sync::atomic::{AtomicI64, Ordering};
 use std::sync::{Arc, LazyLock};
 use std::task::{Context, Poll, Waker, ready};
 use std::time::{Duration, SystemTime};
@@ -43,6 +44,7 @@ struct Port {
     security: Arc<Security>,
     shutdown: Shutdown,
     started: Instant,
+    clock_error_ms: Arc<AtomicI64>,
     clients: RefCell<HashMap<u64, Rc<Outlet>>>,
     chunk: RefCell<Vec<u8>>,
     /// Tells that the gate may have output.
@@ -95,6 +97,7 @@ pub(super) async fn run(
         security: Arc::clone(&frontend.security),
         shutdown: frontend.availability.shutdown.clone(),
         started: frontend.security.started,
+        clock_error_ms: Arc::clone(&frontend.availability.clock_error_ms),
         clients: RefCell::default(),
         chunk: RefCell::new(vec![0; CHUNK_BYTES]),
         fed: Notify::new(),
@@ -171,7 +174,11 @@ impl Port {
     }
 
     fn set_time(&self) {
-        let unix_time = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
+        let own: Duration = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
+        let unix_time: Duration = match self.clock_error_ms.load(Ordering::Relaxed) {
+            ahead @ 0.. => own.saturating_sub(Duration::from_millis(ahead.unsigned_abs())),
+            behind => own + Duration::from_millis(behind.unsigned_abs()),
+        };
         self.gate
             .borrow_mut()
             .set_time(kv_core::time::Instant::ZERO + self.started.elapsed(), unix_time);

@@ -20,6 +20,7 @@ use std::collections::{BTreeSet, VecDeque};
 use std::future::Future;
 use std::iter;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Duration;
 
 use kv_core::access::Access;
@@ -141,6 +142,8 @@ pub(crate) struct Published {
     pub(crate) reaps: watch::Sender<super::reaper::Duty>,
     /// True while the node has been without a quorum for longer than an election takes.
     pub(crate) is_isolated: watch::Sender<bool>,
+    /// See [`Node::clock_error_ms`].
+    pub(crate) clock_error_ms: Arc<AtomicI64>,
 }
 
 impl Published {
@@ -503,6 +506,7 @@ impl Executor {
         // The wall clock jumps when it is corrected, or when a suspended machine resumes.
         let wall_clock = iter::once(Arrival::WallClock(unix_time()));
         self.node.step(now, wall_clock.chain(arrived.arrivals.drain(..)));
+        self.published.clock_error_ms.store(self.node.clock_error_ms(), Ordering::Relaxed);
         self.keep_access(now);
         self.drain_outputs();
         // The values are in frames now, which count against the budget themselves.

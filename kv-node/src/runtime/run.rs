@@ -221,8 +221,10 @@ impl BoundNode {
             Arc::clone(&security),
         ));
         let (isolated_sender, is_isolated) = watch::channel(false);
+        let clock_error_ms = Arc::default();
         let published = Published {
             is_isolated: isolated_sender,
+            clock_error_ms: Arc::clone(&clock_error_ms),
             reaps,
             foreign_peers: ForeignPeers::default(),
             identity: identity_sender,
@@ -347,7 +349,7 @@ impl BoundNode {
         let clock = Clock::start();
         let node = Node::new(config.clone(), recovered, clock.node_start(seed))
             .map_err(NodeError::Mismatch)?;
-        let availability = Availability { shutdown, is_isolated };
+        let availability = Availability { shutdown, is_isolated, clock_error_ms };
         let frontends = frontends.open(
             &settings,
             (config.id, node.identity().incarnation),

@@ -54,7 +54,8 @@ fn serve_readers(
         match reader {
             Reader::Client(handle) => core.reply(handle, ClientReply::Timestamp(timestamp)),
             Reader::Check { shard, query } if query.timing == Timing::Wanted => {
-                core.restart_read(shard, query.timed(Moment::new(timestamp, core.clocks().wall)));
+                let moment: Moment = core.moment(timestamp);
+                core.restart_read(shard, query.timed(moment));
             }
             Reader::Check { shard, query } if query.at < timestamp => {
                 core.restart_read(shard, query);

@@ -1,7 +1,7 @@
 //! The wall clock that a node goes by: its own, unless that is far from the median of all members.
 //!
 //! Nodes tell each other their clocks in frames that leave anyway. The last word of a member counts for as long as it
-//! is one, moved on by the monotonic clock. Of two clocks nobody can tell the wrong one.
+//! is one, moved on by the monotonic clock. Of two clocks that are far apart, the one nearer to cluster time counts.
 //!
 //! A step of cluster time cannot be undone, so it needs more than a median. The *agreed time* comes from recent
 //! readings of a majority of the meta group's voters that lie close together. It is the lowest of them, so one right
@@ -13,11 +13,13 @@ use core::time::Duration;
 
 use super::Core;
 use super::phase::Phase;
-use crate::id::{NodeId, ShardId};
+use crate::cluster_time::LAG_MS_MIN;
+use crate::id::{NodeId, ShardId, Timestamp};
 use crate::node::{Event, Output};
 use crate::oracle::Clocks;
 use crate::tables::SortedMap;
 use crate::time::Instant;
+use crate::values::Moment;
 use crate::wire::{PeerFrame, PeerMessage};
 
 /// The least time between two words to one member.
@@ -29,6 +31,8 @@ const WRONG_MS: i64 = 1_000;
 const REPORT_AFTER: Duration = Duration::from_secs(5);
 /// The distance up to which two clocks agree. A larger change of the own clock is a jump.
 const AGREEMENT_MS: i64 = 2_000;
+/// The distance from which a clock is wrong beyond doubt: no stall explains it.
+const FAR_MS: u64 = 60_000;
 /// The age up to which a reading counts for a new agreement.
 const FRESH: Duration = Duration::from_secs(3);
 
@@ -42,6 +46,8 @@ pub(crate) struct OtherClocks {
     heard_at: SortedMap<NodeId, Instant>,
     /// The agreed time.
     agreed: Option<i64>,
+    /// Cluster time, by the last timestamp that was noted.
+    cluster: Option<i64>,
     /// The last jump of the own clock.
     pub(crate) jumped_at: Instant,
     told_at: SortedMap<NodeId, Instant>,
@@ -123,9 +129,37 @@ impl Core {
 
     /// The milliseconds by which the own clock is ahead of the median, if it is wrong.
     fn clock_error(&self) -> Option<i64> {
-        let ([low, high], own) = (self.other_clocks.middle?, self.offset_of(self.own_wall()));
+        let own: i64 = self.offset_of(self.own_wall());
+        let [low, high] = self.other_clocks.middle.or_else(|| self.break_tie(own))?;
         let error: i64 = own.saturating_sub(own.clamp(low, high));
         (error.saturating_abs() > WRONG_MS && !planted!(OwnClockFollowed)).then_some(error)
+    }
+
+    /// The only other clock, if it is far from the own one and cluster time is on its side. Otherwise the node with the
+    /// wrong clock would see a lag, and stretch TTLs for it.
+    fn break_tie(&self, own: i64) -> Option<[i64; 2]> {
+        let OtherClocks { offsets, cluster, .. } = &self.other_clocks;
+        let (other, cluster): (i64, i64) = (*offsets.values().next()?, (*cluster)?);
+        let is_right =
+            other.abs_diff(own) > LAG_MS_MIN && other.abs_diff(cluster) < own.abs_diff(cluster);
+        is_right.then_some([other; 2])
+    }
+
+    /// The error of the own clock, once it is certain.
+    pub(crate) fn certain_clock_error(&self) -> Option<i64> {
+        self.clock_error()
+            .filter(|error| self.other_clocks.is_wrong || error.unsigned_abs() > FAR_MS)
+    }
+
+    /// Takes note of a recent timestamp.
+    pub(crate) fn note_cluster_time(&mut self, at: Timestamp) {
+        self.other_clocks.cluster = Some(self.offset_of(Duration::from_millis(at.millis())));
+    }
+
+    /// The moment of a timestamp that has just arrived.
+    pub(crate) fn moment(&mut self, at: Timestamp) -> Moment {
+        self.note_cluster_time(at);
+        Moment::new(at, self.clocks().wall)
     }
 
     /// Adds the own clock to a frame that leaves, if that is due.

@@ -272,7 +272,8 @@ impl Oracle {
         let elapsed = core.now.saturating_since(self.raised_at);
         let mut is_idle = elapsed >= IDLE_PAUSE;
         planted!(NoIdleRaise, is_idle = false);
-        let is_wanted = elapsed >= RAISE_PAUSE && self.stepping.wants_raise(core);
+        let is_wanted =
+            elapsed >= RAISE_PAUSE && self.stepping.wants_raise(core, self.issuer.as_ref());
         if self.issuer.is_none() || is_idle || is_wanted || self.is_step_due(core) {
             self.raise_bound(core, term);
         } else if let Some(time) = self.time(core) {
@@ -359,6 +360,7 @@ impl Oracle {
         before: Timestamp,
         bound: Timestamp,
     ) {
+        core.note_cluster_time(bound);
         let since = mem::replace(&mut self.raised_at, core.now);
         let is_it = |raising: &mut Raising| raising.index == index;
         let Some(Raising { term, at, .. }) = self.raising.take_if(is_it) else { return };

@@ -28,6 +28,8 @@ const AGREEMENT_WAIT: Duration = Duration::from_secs(2);
 const LEAD_MAX: Duration = Duration::from_secs(30);
 /// The most operators that wait for a step.
 const ORDERS_MAX: usize = 16;
+/// A lag shrinks by less than this between two raises, unless the clocks are set back.
+const CORRECTION_MIN: Duration = Duration::from_secs(60);
 
 /// The state of a leader about steps.
 #[derive(Debug, Default)]
@@ -127,10 +129,16 @@ impl Stepping {
         record(core).is_some_and(|record| record.step_target(&command, issuer.bound()).is_some())
     }
 
-    /// Returns whether a raise is needed although no timestamp is: an operator waits, or the lag has just become known,
-    /// and the next outage can be skipped only once the log has it.
-    pub(super) fn wants_raise(&self, core: &Core) -> bool {
-        let is_news = can_step(core) && known_lag(core).is_none() && core.agreed_time().is_some();
+    /// Returns whether a raise is needed although no timestamp is: an operator waits, or the lag has just become known
+    /// or came from clocks that are now fixed. The next outage is skipped only once the log has the right lag.
+    pub(super) fn wants_raise(&self, core: &Core, issuer: Option<&Issuer>) -> bool {
+        let is_news = match (known_lag(core), core.agreed_time(), issuer) {
+            (None, Some(_), _) => can_step(core),
+            (Some(lag), Some(agreed), Some(issuer)) => {
+                lag > agreed.saturating_sub(issuer.shown(core.clocks())) + CORRECTION_MIN
+            }
+            _ => false,
+        };
         is_news || !self.orders.is_empty()
     }
 

@@ -50,6 +50,10 @@ impl State {
         self.errors = jump.errors;
     }
 
+    pub(in crate::kv) fn has_wrong_clocks(&self) -> bool {
+        self.errors.iter().any(|error| *error != 0)
+    }
+
     /// The true Unix time in milliseconds, `now` nanoseconds into the run.
     pub(in crate::kv) fn unix_ms(&self, now: u64) -> u64 {
         true_time(now).millis() + self.skipped.as_millis() as u64
@@ -84,7 +88,7 @@ impl Calendar {
             state.jump(jump);
         }
         // The first majority to come back may include the wrong clock.
-        state.may_lag |= state.errors.iter().any(|error| *error != 0);
+        state.may_lag |= state.has_wrong_clocks();
     }
 
     /// Checks the last timestamp that a server has issued against true time.

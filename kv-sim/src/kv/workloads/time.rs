@@ -35,6 +35,8 @@ const OUTAGES_MS: [u64; 5] = [8_000, 5 * MINUTE_MS, 2 * HOUR_MS, 3 * DAY_MS, 6 *
 const LONG_MS: u64 = HOUR_MS;
 /// The requests of the busy period that ends an episode.
 const BUSY_TIMESTAMPS: u32 = 400;
+/// With less retention, snapshots do not last through an episode.
+const RETENTION_MIN: Duration = Duration::from_secs(600);
 /// The running time that one power loss can hide: an idle leader's pause between two raises, and the downtime.
 const HIDDEN_MS_MAX: u64 = MINUTE_MS + 20_000;
 
@@ -96,13 +98,21 @@ pub(in crate::kv) fn client(
             calendar,
             node_count: own.cluster.nodes,
             has_power_losses,
+            has_node_faults: own
+                .faults
+                .iter()
+                .any(|fault| matches!(fault.kind(), FaultKind::Crash | FaultKind::Partition)),
         };
         // The outages before the upgrade were not skipped.
         client.calendar.state().may_lag = true;
         let mut result: Checked = client.settle().await;
         client.calendar.state().is_checked = true;
         while result.is_ok() && store.next_operation(0, &mut rng).await {
-            result = client.episode(&mut rng).await;
+            result = if Duration::from_nanos(own.cluster.retention) < RETENTION_MIN {
+                client.idle_episode(&mut rng).await
+            } else {
+                client.episode(&mut rng).await
+            };
         }
         tasks::judge(&store, NAME, None, result.err());
         tasks::finish(&store, &own, share).await;
@@ -123,7 +133,7 @@ async fn patiently<T, F: Future<Output = Result<T, CallError>>>(
 ) -> Checked<T> {
     loop {
         match call().await {
-            Err(error) if error.may_pass() || matches!(error, CallError::Aborted(_)) => {
+            Err(error) if error.may_pass() || matches!(error, CallError::AdminUnknown { .. }) => {
                 store.sleep(PAUSE).await
             }
             result => {
@@ -147,6 +157,8 @@ struct Client {
     calendar: Calendar,
     node_count: u16,
     has_power_losses: bool,
+    /// True if a single node can be down or cut off.
+    has_node_faults: bool,
 }
 
 /// The data of an episode, and the time at which it was stored.
@@ -216,6 +228,8 @@ impl Client {
         let mut errors: Vec<i64> = vec![0; self.node_count.into()];
         match rng.below(10) {
             0..2 if self.node_count >= 3 => {
+                // Without one of the two right clocks, no majority agrees.
+                self.calendar.state().may_lag |= self.has_node_faults;
                 let error_ms: i64 = [HOUR_MS, DAY_MS, 400 * DAY_MS][rng.index(3)].cast_signed();
                 errors[rng.index(self.node_count.into())] =
                     if rng.chance(700_000) { error_ms } else { -error_ms };
@@ -236,12 +250,26 @@ impl Client {
         }
         self.check_expiry("new", self.put_expiring("new", LONG_MS).await?).await?;
         self.check_data(stored).await?;
+        self.finish_episode().await
+    }
+
+    async fn finish_episode(&self) -> Checked {
         // The calendar checks each of these.
         for _ in 0..BUSY_TIMESTAMPS {
             self.timestamp().await?;
         }
         tasks::judge(&self.store, NAME, Some(Proof::Outage), None);
         Ok(())
+    }
+
+    /// Only a lease, and then nothing until the outage. Shards ask for timestamps by themselves while they have TTLs or
+    /// old versions, so only a cluster without either is really idle.
+    async fn idle_episode(&self, rng: &mut Rng) -> Checked {
+        let stored: Stored = self.store_data(rng).await?;
+        self.let_pass(rng, 2 * HOUR_MS, Vec::new()).await?;
+        self.settle().await?;
+        self.check_lease(&stored).await?;
+        self.finish_episode().await
     }
 
     /// Lets time pass while all servers are suspended, or during the next power loss. The client is idle until then.
@@ -312,7 +340,13 @@ impl Client {
 
     /// Sets the clocks right. A lag that remains must be reported, and the operator's step must close it.
     async fn settle(&self) -> Checked {
+        let were_wrong: bool = self.calendar.state().has_wrong_clocks();
+        let outage_count: u64 = self.calendar.state().outage_count;
         self.calendar.state().jump(Jump::default());
+        // Until the leader has logged the correction, an outage is like one with wrong clocks.
+        self.store.sleep(3 * PAUSE).await;
+        let had_outage: bool = self.calendar.state().outage_count > outage_count;
+        self.calendar.state().may_lag |= were_wrong && had_outage;
         loop {
             self.store.sleep(10 * PAUSE).await;
             self.timestamp().await?;
@@ -355,9 +389,8 @@ impl Client {
         patiently(&self.store, || self.store.call(Call::Write(put.clone()))).await.map(drop)
     }
 
-    /// Nothing that counts running time may have ended, however much time was skipped.
-    async fn check_data(&self, Stored { lease, version, at, outage_count }: Stored) -> Checked {
-        self.put("new").await?;
+    /// A lease counts running time, however much time was skipped.
+    async fn check_lease(&self, &Stored { lease, at, outage_count, .. }: &Stored) -> Checked {
         // A reaper that starts now knows only what is stored. Garbage collection gets its chance meanwhile.
         race(self.store.sleep(10 * PAUSE), async { match self.leases.reap().await {} }).await;
         let least_age: Duration = tasks::true_time(&self.store) - at;
@@ -371,8 +404,14 @@ impl Client {
         ensure(info.keys.len() == 1 && (least_age_ms..=most_age_ms).contains(&age_ms), || {
             format!("a lease that is {least_age_ms} to {most_age_ms} ms old is {info:?}")
         })?;
-        patiently(&self.store, || self.leases.revoke(lease)).await?;
+        patiently(&self.store, || self.leases.revoke(lease)).await.map(drop)
+    }
 
+    /// So does the retention of snapshots and changes.
+    async fn check_data(&self, stored: Stored) -> Checked {
+        self.put("new").await?;
+        self.check_lease(&stored).await?;
+        let version: Timestamp = stored.version;
         let read = || self.store.call(Call::GetAt { key: Key::new("watched"), at: version });
         let found = answer::found(patiently(&self.store, read).await?).map(|found| found.value);
         ensure(found == Some(Value::string("old")), || {

@@ -214,7 +214,9 @@ impl ClusterTime {
             Gain { from_ms: 0, to_ms: self.cluster_ms, gained_ms: 0, lag_ms, is_step: false };
         let latest = |gain: &Gain| {
             let before_end_ms = gain.to_ms.saturating_add(gain.lag_ms).checked_sub(wall_ms)?;
-            Some(gain.to_ms.saturating_sub(before_end_ms + before_end_ms / 2).max(gain.from_ms))
+            // The bound before the period was still issued under the lag before it.
+            let start_ms = gain.from_ms + AHEAD_MS;
+            Some(gain.to_ms.saturating_sub(before_end_ms + before_end_ms / 2).max(start_ms))
         };
         let periods = self.gains.iter().chain([&present]).filter(is_lagging);
         periods.filter_map(latest).fold(wall_ms, u64::min)
@@ -409,7 +411,7 @@ mod tests {
         let gains = [lagging, step].into();
         let time = ClusterTime { gains, step_max_ms: Some(0), ..ClusterTime::default() };
         let converted = [9, 12, 15, 17].map(|hour| time.of_wall_time(hour * HOUR));
-        assert_eq!(converted, [9 * HOUR, 10 * HOUR, 11 * HOUR + HOUR / 2, 17 * HOUR]);
+        assert_eq!(converted, [9 * HOUR, 10 * HOUR + AHEAD_MS, 11 * HOUR + HOUR / 2, 17 * HOUR]);
     }
 
     #[test]
