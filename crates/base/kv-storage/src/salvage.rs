@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use kv_types::access::{Access, AccessView};
 use kv_types::cluster::ClusterMap;
+use kv_types::cluster_time::ClusterTime;
 use kv_types::eventual::{Cell, Reply, Request, Served, Subject, Ticket};
 use kv_types::id::{LogId, LogIndex, RequestHandle, SessionId, ShardId, Timestamp};
 use kv_types::index::{Schema, SchemaView};
@@ -190,6 +191,7 @@ impl Salvage {
                 ClientReply::Map(MapView { map: self.map.clone(), leaders: Vec::new() })
             }
             ClientRequest::Timestamp => ClientReply::Timestamp(self.at),
+            ClientRequest::Time => ClientReply::Time(ClusterTime::of_timestamp(self.at).into()),
             // The client then asks for each key alone.
             ClientRequest::ReadMany { .. } => {
                 ClientReply::ReadMany(kv_types::read::Lookups { at: self.at, results: Vec::new() })
