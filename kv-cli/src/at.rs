@@ -12,6 +12,8 @@ use crate::session::Session;
 
 /// The difference between cluster time and the local clock from which the user is told.
 const SKEW_MS_MAX: u64 = 5_000;
+/// How far a backup may be dated after the local clock, before an age is no longer taken from that clock.
+const LEAD_MS_MAX: u64 = 60_000;
 
 /// A moment in the past.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -51,9 +53,28 @@ impl At {
         Timestamp(Timestamp::at_millis(millis.min(Timestamp::MAX.millis() - 1) + 1).0 - 1)
     }
 
-    /// The timestamp in a backup, whose cluster may be gone.
-    pub(crate) fn in_backup(self) -> Result<Timestamp, Failure> {
-        self.check(moment::millis(SystemTime::now()))
+    /// The timestamp in backups that end at `newest`. Their cluster may be gone.
+    pub(crate) fn in_backup(
+        self,
+        session: &Session,
+        newest: Timestamp,
+    ) -> Result<Timestamp, Failure> {
+        let now_ms: u64 = moment::millis(SystemTime::now());
+        if newest.millis() <= now_ms + LEAD_MS_MAX {
+            return self.check(now_ms);
+        }
+        // Such dates do not tell how long ago a backup was taken, and an age could select one that is days older.
+        let lead: String = format!(
+            "the newest backup is dated {}, which is in the future: its cluster's time was ahead, or this \
+             machine's clock is behind",
+            shown(newest)
+        );
+        if matches!(self, Self::Age(age) if !age.is_zero()) {
+            let next: &str = "Give --at a version, or a time by the dates of the backups.";
+            return Err(Failure::Mistyped { what: lead, next: Some(next.into()) });
+        }
+        warn(session, &format!("--at refers to the dates of the backups; {lead}"));
+        self.check(newest.millis())
     }
 
     /// The timestamp in the running cluster, whose time may have lagged behind the wall clocks then.

@@ -102,7 +102,7 @@ fn run(session: &Session, command: Command, out: &mut dyn Write) -> Result<ExitC
         Command::Migrate(args) => crate::redis::migrate(session, &args, out),
         Command::Bench(args) => bench::run(session, &args, out),
         Command::Verify(args) => crate::verify::run(session, &args, out),
-        Command::Restore(RestoreArgs { path, .. })
+        Command::Restore(RestoreArgs { path: Some(path), .. })
         | Command::Backup(BackupArgs { command: Some(BackupCommand::Verify { path }), .. })
             if session.is_prompt && path.as_os_str() == "-" =>
         {
@@ -114,6 +114,7 @@ fn run(session: &Session, command: Command, out: &mut dyn Write) -> Result<ExitC
             Some(BackupCommand::Verify { path }) => backup::verify(session, &path, out),
             None => backup::take(session, &args, out),
         },
+        Command::Restore(args) if args.abandon => backup::abandon(session, out),
         Command::Restore(args) if args.once => backup::restore_once(session, &args, out),
         Command::Restore(args) => backup::restore(session, &args, out),
         Command::Top { count } => insight::top(session, count, out),

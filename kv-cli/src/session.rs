@@ -178,7 +178,8 @@ impl Session {
             line: None,
             name: "kv".to_owned(),
             time_limit,
-            keyspace: None,
+            // Only its name, so that the command can warn.
+            keyspace: args.ignored_keyspace().map(str::to_owned),
         })
     }
 

@@ -46,6 +46,7 @@ pub(crate) fn print(session: &Session, out: &mut dyn Write) -> Result<ExitCode, 
         nodes.filter_map(|node| node.host.as_ref()?.backups.as_ref()).max_by_key(|it| it.is_runner);
     let is_serving: bool = shards.as_ref().is_some_and(|shards| shards.without_leader().is_empty());
     let standby = is_serving.then(|| standby_position(session)).flatten();
+    let sealed: Vec<String> = if is_serving { sealed_keyspaces(session) } else { Vec::new() };
     match session.style.format {
         Format::Json => {
             let without_leader = shards.as_ref().map(Shards::without_leader).unwrap_or_default();
@@ -73,6 +74,9 @@ pub(crate) fn print(session: &Session, out: &mut dyn Write) -> Result<ExitCode, 
             if let Some(at) = standby {
                 answer["standby_at_ms"] = at.millis().into();
             }
+            if !sealed.is_empty() {
+                answer["read_only_keyspaces"] = json!(sealed);
+            }
             writeln!(out, "{answer}")?;
         }
         Format::Text => {
@@ -88,6 +92,7 @@ pub(crate) fn print(session: &Session, out: &mut dyn Write) -> Result<ExitCode, 
                     "this cluster is a standby or is being restored, and has the data as of {time}"
                 )?;
             }
+            describe_seals(&sealed).map_or(Ok(()), |text| writeln!(out, "{text}"))?;
             crate::zones::print_table(zones, out)?;
             for finding in findings.filter(|it| matches!(it.topic, Topic::Zone | Topic::Backup)) {
                 writeln!(out, "{}. {}", finding.text, finding.advice)?;
@@ -103,6 +108,18 @@ pub(crate) fn standby_position(session: &Session) -> Option<kv_client::Timestamp
     let client: Client = session.client.with_deadline(nodes::NODE_DEADLINE);
     // A denied read would go into the audit log.
     is_admin(&client).then(|| client.wait(kv_transfer::standby_position(client.store())))?
+}
+
+/// The keyspaces that a restore or a standby has closed to clients.
+pub(crate) fn sealed_keyspaces(session: &Session) -> Vec<String> {
+    let client: Client = session.client.with_deadline(nodes::NODE_DEADLINE);
+    client.wait(kv_transfer::sealed_keyspaces(client.store())).unwrap_or_default()
+}
+
+pub(crate) fn describe_seals(names: &[String]) -> Option<String> {
+    let advice: &str = "finish it with 'kv restore --resume' or '--promote', or cancel it with 'kv restore --abandon'";
+    (!names.is_empty())
+        .then(|| format!("a restore or standby keeps {} read-only; {advice}", names.join(", ")))
 }
 
 pub(crate) fn is_admin(client: &Client) -> bool {

@@ -18,6 +18,24 @@ pub(crate) fn fetch(session: &Session) -> Result<ClusterTime, Failure> {
     Ok(session.client.wait(catalog::time(session.client.store()))?)
 }
 
+/// Expiry times from a file are stored as they are. Converted to a lagging cluster time, they would be right for now,
+/// but the step that ends the lag would expire all those keys at once.
+pub(crate) fn warn_of_lag(session: &Session) -> Result<(), Failure> {
+    // An eventual keyspace must stay writable without the meta group.
+    if session.client.keyspace_id().is_eventual() {
+        return Ok(());
+    }
+    if let lag_ms @ 1.. = fetch(session)?.known_lag_ms() {
+        let text: String = format!(
+            "cluster time is {} behind the clocks, so keys with an expiry time expire late until you run \
+             'kv cluster time --step'",
+            period(lag_ms)
+        );
+        crate::output::warn(session, &text);
+    }
+    Ok(())
+}
+
 /// Prints the times. Exits with 1 if an operator has to act.
 pub(crate) fn show(session: &Session, out: &mut dyn Write) -> Result<ExitCode, Failure> {
     let time = fetch(session)?;

@@ -97,6 +97,7 @@ fn message(error: &Error) -> String {
 
 /// Replaces the parser's suggestions by the right words, if they are known.
 fn improve(error: &mut Error) {
+    hide_passwords(error);
     let usage = error.get(ContextKind::Usage).map(ToString::to_string).unwrap_or_default();
     let tips = match error.kind() {
         ErrorKind::MissingSubcommand if usage.contains("list ") => {
@@ -113,6 +114,38 @@ fn improve(error: &mut Error) {
     error.remove(ContextKind::SuggestedArg);
     let styled = tips.iter().map(StyledStr::from).collect();
     error.insert(ContextKind::Suggested, ContextValue::StyledStrs(styled));
+}
+
+/// Removes the credentials from a URL that the error quotes, because errors end up in the logs of jobs.
+fn hide_passwords(error: &mut Error) {
+    let hidden = |text: &str| {
+        let (scheme, rest) = text.split_once("://").unwrap_or(("", text));
+        let (credentials, address) = rest.rsplit_once('@')?;
+        let separator: &str = if scheme.is_empty() { "" } else { "://" };
+        (!scheme.is_empty() || credentials.contains(':'))
+            .then(|| format!("{scheme}{separator}***@{address}"))
+    };
+    let mut has_password: bool = false;
+    for kind in [ContextKind::InvalidValue, ContextKind::InvalidArg, ContextKind::InvalidSubcommand]
+    {
+        if let Some(text) = text_of(error, kind).and_then(|text| hidden(&text)) {
+            error.insert(kind, ContextValue::String(text));
+            has_password = true;
+        }
+    }
+    if has_password {
+        // Tips and the messages of value parsers quote the value too.
+        let mut plain = Error::new(error.kind());
+        error.context().filter(|(kind, _)| *kind != ContextKind::Suggested).for_each(
+            |(kind, value)| {
+                plain.insert(kind, value.clone());
+            },
+        );
+        let address =
+            "write addresses as HOST:PORT, and pass credentials with --user and --secret-file";
+        plain.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![address.into()]));
+        *error = plain;
+    }
 }
 
 fn text_of(error: &Error, kind: ContextKind) -> Option<String> {
@@ -236,5 +269,30 @@ mod tests {
         assert_eq!(message("kv dump"), "unrecognized subcommand 'dump'");
         let missing = "the following required arguments were not provided: <VALUE>";
         assert_eq!(message("kv put a"), missing);
+    }
+
+    /// Tries a URL with a password in every place that takes a value.
+    #[test]
+    fn no_argument_error_shows_a_password() {
+        fn lines(command: &clap::Command, words: &[String], all: &mut Vec<Vec<String>>) {
+            let url: &str = "redis://ann:hunter2@host:6379";
+            let options = command.get_arguments().filter_map(|argument| argument.get_long());
+            let tails = options
+                .map(|name| vec![format!("--{name}={url}")])
+                .chain((1..4).map(|count| vec![url.into(); count]));
+            all.extend(tails.map(|tail| [words, &tail].concat()));
+            for subcommand in command.get_subcommands() {
+                lines(subcommand, &[words, &[subcommand.get_name().into()]].concat(), all);
+            }
+        }
+        let (mut command, mut all) = (Args::command(), Vec::new());
+        lines(&command, &["kv".into()], &mut all);
+        let errors: Vec<Error> =
+            all.iter().filter_map(|line| command.try_get_matches_from_mut(line).err()).collect();
+        assert!(errors.len() > 100);
+        for mut error in errors {
+            improve(&mut error);
+            assert!(!error.render().to_string().contains("hunter2"), "{}", error.render());
+        }
     }
 }

@@ -1,7 +1,7 @@
 //! Arguments of backup and restore.
 
 use std::ffi::OsString;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand};
 
@@ -43,8 +43,9 @@ pub(crate) enum BackupCommand {
 #[derive(Debug, Args)]
 pub(crate) struct RestoreArgs {
     /// Backup file, backup directory (restores the latest restore point), s3:// URL, or - for standard input.
-    #[arg(value_name = "DIR|FILE|URL")]
-    pub(crate) path: PathBuf,
+    /// With --source-lost you can omit it, if the backups are lost too.
+    #[arg(value_name = "DIR|FILE|URL", required_unless_present_any = ["source_lost", "abandon"])]
+    pub(crate) path: Option<PathBuf>,
     /// Restore the last restore point at or before this time, age or version, such as 2030-01-31T12:00:00Z or 2h.
     #[arg(long, value_name = "WHEN")]
     pub(crate) at: Option<At>,
@@ -67,21 +68,34 @@ pub(crate) struct RestoreArgs {
     /// Record the finished restore in the cluster, and do nothing if one is recorded. For jobs that run repeatedly.
     #[arg(long, conflicts_with_all = ["only", "into"])]
     pub(crate) once: bool,
-    /// Finish an interrupted restore of the same backup. Writes the whole backup again, overwriting
-    /// existing keys.
+    /// Finish an interrupted restore of the same backup. Writes the whole backup again, provided that the keyspaces
+    /// hold nothing else.
     #[arg(long)]
     pub(crate) resume: bool,
+    /// Write the backup over the existing keys, even if they are newer. Keys and elements that it lacks stay.
+    #[arg(long, requires = "resume", conflicts_with_all = ["follow", "promote"])]
+    pub(crate) overwrite: bool,
+    /// Cancel an unfinished restore or a standby, and let clients write again. The keys stay, and may be incomplete.
+    #[arg(long, conflicts_with_all = ["path", "at", "follow", "promote", "only", "into", "once", "resume"])]
+    pub(crate) abandon: bool,
     /// Restore even if this cluster gives somebody permissions that they did not have when the backup was taken.
     #[arg(long)]
     pub(crate) allow_wider_access: bool,
-    /// How far the source's cluster time was behind the clocks, for a backup that 0.4.0 or earlier took after an outage.
-    /// Without it, keys that had a TTL then may count as expired.
+    /// How far the source's cluster time was behind the clocks, for a backup that 0.4.0 or earlier took after an
+    /// outage. Without it, keys that had a TTL then may count as expired.
     #[arg(long, value_name = "TIME", value_parser = crate::values::duration_ms)]
     pub(crate) source_lag: Option<u64>,
-    /// Restore even if the backup is dated more than 30 seconds in the future. Cluster time then jumps there, and runs at
-    /// half speed until the clocks have caught up.
+    /// Restore even if the backup is dated more than 30 seconds in the future. Cluster time then jumps there, and runs
+    /// at half speed until the clocks have caught up.
     #[arg(long, conflicts_with_all = ["only", "into"])]
     pub(crate) force: bool,
+}
+
+impl RestoreArgs {
+    /// The location of the backups; empty if there is none.
+    pub(crate) fn location(&self) -> &Path {
+        self.path.as_deref().unwrap_or_else(|| Path::new(""))
+    }
 }
 
 /// The keys to bring back.

@@ -81,8 +81,8 @@ pub(crate) enum ClusterCommand {
     },
     /// Show cluster time and the nodes' clocks. Exits with 1 if they differ so much that you have to act.
     ///
-    /// TTLs expire by cluster time. It skips an outage by itself if a majority of the clocks agree, and the outage is no
-    /// longer than --time-step-max of kv-node.
+    /// TTLs expire by cluster time. It skips an outage by itself if a majority of the clocks agree, and the outage is
+    /// no longer than --time-step-max of kv-node.
     #[command(after_help = "Example: kv cluster time")]
     Time {
         /// Step cluster time forward to the time on which the clocks agree. Keys that were given a TTL while it was

@@ -135,6 +135,12 @@ impl Args {
         self.keyspace.as_deref().filter(|_| has_keys)
     }
 
+    /// The keyspace that was chosen for a command which works on all of them.
+    pub(crate) fn ignored_keyspace(&self) -> Option<&str> {
+        let is_for_all = matches!(self.command, Some(Command::Backup(_) | Command::Restore(_)));
+        self.keyspace.as_deref().filter(|_| is_for_all)
+    }
+
     /// Where to find the cluster, if that is said.
     pub(crate) fn endpoints(&self) -> Vec<String> {
         self.endpoints.iter().flat_map(|list| list.0.iter().cloned()).collect()
@@ -504,8 +510,8 @@ pub(crate) struct PutArgs {
     pub(crate) file: Option<PathBuf>,
     #[command(flatten)]
     pub(crate) options: PutOptions,
-    /// Attach the key to a lease, so that it is deleted when the lease ends. Without --sticky, any later write of the key
-    /// detaches it.
+    /// Attach the key to a lease, so that it is deleted when the lease ends. Without --sticky, any later write of the
+    /// key detaches it.
     #[arg(long, value_name = "ID", conflicts_with_all = ["ttl", "keep_ttl", "nx", "xx"])]
     pub(crate) lease: Option<kv_client::leases::LeaseId>,
     /// Keep the key attached through updates and TTL changes, until it is replaced or deleted. It gets no default TTL.

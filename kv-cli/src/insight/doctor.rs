@@ -27,12 +27,19 @@ pub(crate) fn doctor(session: &Session, out: &mut dyn Write) -> Result<ExitCode,
         .flatten()
         .map(|at| (UNIX_EPOCH + Duration::from_millis(at.millis())).elapsed().unwrap_or_default());
     let is_behind: bool = standby_age > Some(STANDBY_AGE_MAX);
-    let is_healthy: bool = all.is_healthy() && !is_behind;
+    let sealed: Vec<String> =
+        if has_quorum { crate::status::sealed_keyspaces(session) } else { Vec::new() };
+    // For a standby that is normal.
+    let is_restoring: bool = !sealed.is_empty() && standby_age.is_none();
+    let is_healthy: bool = all.is_healthy() && !is_behind && !is_restoring;
     if session.style.format == Format::Json {
         let mut answer =
             json!({ "healthy": is_healthy, "findings": all.findings, "nodes": all.nodes });
         if let Some(age) = standby_age {
             answer["standby_age_ms"] = (age.as_millis() as u64).into();
+        }
+        if !sealed.is_empty() {
+            answer["read_only_keyspaces"] = json!(sealed);
         }
         writeln!(out, "{answer}")?;
     } else {
@@ -46,6 +53,13 @@ pub(crate) fn doctor(session: &Session, out: &mut dyn Write) -> Result<ExitCode,
                 false => (style("ok").green(), ""),
             };
             writeln!(out, "{word:9} standby: the data is {age} old{advice}")?;
+        }
+        if let Some(text) = crate::status::describe_seals(&sealed) {
+            writeln!(
+                out,
+                "{:9} {text}",
+                if is_restoring { style("warning").yellow() } else { style("ok").green() }
+            )?;
         }
         for (topics, figure) in figures(&all) {
             if let Some(figure) = figure

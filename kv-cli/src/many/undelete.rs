@@ -80,7 +80,7 @@ fn preview(
 ) -> Result<u64, Failure> {
     let (permissions, mut total, mut denial) =
         (Permissions::fetch(session)?, 0_u64, None::<Failure>);
-    session
+    let expired_count: u64 = session
         .client
         .wait(undelete.preview(|key| {
             denial = denial.take().or_else(|| permissions.check_write(key).err());
@@ -91,6 +91,14 @@ fn preview(
         }))
         .map_err(explain)?;
     denial.map_or(Ok(()), Err)?;
+    if expired_count > 0 {
+        let keys: String = counted(expired_count, "key");
+        let advice: &str = "if a TTL was extended before the delete, choose a later --at";
+        crate::output::warn(
+            session,
+            &format!("skipping {keys} whose TTL as of that time has run out; {advice}"),
+        );
+    }
     if total > 0 && !is_sure {
         confirm_to(
             "Restore",

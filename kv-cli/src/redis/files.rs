@@ -7,7 +7,6 @@ use std::time::SystemTime;
 use kv_client::access::Right;
 use kv_client::{Bytes, Key};
 use kv_gate::{DATABASE_COUNT, Library, SYSTEM};
-use kv_task::catalog;
 use kv_transfer::rdb::{self, Dump, Event, Stop, Version, Writer};
 use kv_transfer::record::{Item, Record};
 use kv_types::id::{KeyspaceId, Timestamp};
@@ -87,7 +86,9 @@ pub(crate) fn import(
 ) -> Result<ExitCode, Failure> {
     // The cluster's clock decides, so that a fast clock on this machine cannot drop live keys.
     let now: u64 = if is_online {
-        session.client.wait(catalog::timestamp(session.client.store()))?.millis()
+        let client = &session.client;
+        crate::time::warn_of_lag(session)?;
+        client.wait(kv_transfer::ImportOptions::now(client.store(), client.keyspace_id()))?.now_ms
     } else {
         moment::millis(SystemTime::now())
     };

@@ -87,17 +87,21 @@ fn write_all(
     let time = source_time(session, at)?;
     let count: u64 = many::walk(keys, args.scan.limit, |page| {
         session.client.wait(async {
+            let mut values: Vec<Value<'_, _>> = Vec::new();
             for info in page {
                 let key = Key { keyspace: session.client.keyspace_id(), bytes: info.key.clone() };
-                if leased.skip(&key, info.version) {
-                    continue;
+                if !leased.skip(&key, info.version) {
+                    values.push(Value { cluster, at, key, head: head(info) });
                 }
-                let value = Value { cluster, at, key, head: head(info) };
-                let visit = value.visit(|record| {
-                    on_record();
-                    write(&time.convert(record).cells(), &mut out)
-                });
-                visit.await?;
+            }
+            for values in values.chunks(kv_transfer::AHEAD_KEYS) {
+                for (value, ahead) in values.iter().zip(Value::read_ahead(values).await?) {
+                    let visit = value.visit_with(ahead, |record| {
+                        on_record();
+                        write(&time.convert(record).cells(), &mut out)
+                    });
+                    visit.await?;
+                }
             }
             Ok(out.flush()?)
         })

@@ -303,6 +303,9 @@ pub(crate) fn import(
             "data types and TTLs require format version 1 (level 1); run 'kv cluster upgrade'",
         ));
     }
+    if is_online && is_typed {
+        crate::time::warn_of_lag(session)?;
+    }
     if is_online {
         let unique: Vec<Definition> = unique_indexes(session)?;
         source.check_permissions(session, &unique)?;

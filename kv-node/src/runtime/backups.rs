@@ -25,7 +25,7 @@ pub(crate) struct BackupArgs {
     /// Time between full backups, such as 6h.
     #[arg(long, value_name = "DURATION", default_value = "24h", value_parser = period, requires = "backup_to")]
     backup_every: Duration,
-    /// Number of full backups to keep. Older backups at the destination are deleted, including manual ones.
+    /// Number of scheduled full backups to keep. Older ones are deleted; manual backups are not.
     #[arg(long, value_name = "COUNT", default_value_t = 7, requires = "backup_to")]
     #[arg(value_parser = clap::value_parser!(u16).range(1..=1_000))]
     backup_keep: u16,
@@ -71,7 +71,8 @@ pub(crate) fn start(
     settings: &Settings,
     security: &Security,
 ) -> io::Result<Option<Arc<Scheduler<Client>>>> {
-    let Some(schedule) = settings.backups.clone() else { return Ok(None) };
+    let Some(mut schedule) = settings.backups.clone() else { return Ok(None) };
+    schedule.member = Some(settings.address.clone());
     let client =
         blocking::Client::connect_with(vec![settings.address.0.clone()], security.client_options());
     let client: blocking::Client = client.map_err(io::Error::other)?;

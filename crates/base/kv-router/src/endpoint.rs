@@ -33,6 +33,10 @@ pub fn parse_endpoints(list: &str) -> Result<Vec<String>, InvalidEndpoint> {
 }
 
 fn parse(text: &str) -> Result<String, InvalidEndpoint> {
+    if let Some((_, address)) = text.rsplit_once('@') {
+        let reason = "remove the user and password; credentials are configured separately".into();
+        return Err(InvalidEndpoint { text: format!("***@{address}"), reason });
+    }
     let refused = |reason: String| InvalidEndpoint { text: text.to_owned(), reason };
     let rest = match text.split_once("://") {
         None => text,

@@ -180,6 +180,7 @@ fn words_of_value(error: &ValueError) -> String {
         ErrorKind::NotANumber => format!("ERR {NOT_A_FLOAT}"),
         ErrorKind::Overflow => "ERR increment or decrement would overflow".into(),
         ErrorKind::KeyspaceFull => format!("OOM {error}"),
+        ErrorKind::ReadOnly => format!("READONLY {error}"),
         ErrorKind::NoKeyspace => format!("ERR {error}; run SELECT to recreate it"),
         _ => format!("ERR {error}"),
     }

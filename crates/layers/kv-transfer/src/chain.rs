@@ -18,6 +18,8 @@ pub struct Shelf {
     pub backups: Vec<(PathBuf, Header)>,
     /// The flaws of all others.
     pub flaws: Vec<Flaw>,
+    /// For each flaw, the wall time in the name of its file, if it has one.
+    flaw_times: Vec<Option<u64>>,
 }
 
 impl Shelf {
@@ -31,7 +33,10 @@ impl Shelf {
             if !is_hidden && path.extension().is_some_and(|it| it == EXTENSION) {
                 match Reader::open(files, &path) {
                     Ok((header, reader)) => shelf.backups.push((reader.path, header)),
-                    Err(flaw) => shelf.flaws.push(flaw),
+                    Err(flaw) => {
+                        shelf.flaws.push(flaw);
+                        shelf.flaw_times.push(time_in_name(&path));
+                    }
                 }
             }
         }
@@ -39,19 +44,58 @@ impl Shelf {
         Ok(shelf)
     }
 
-    /// The newest backup. A file that cannot be read might be that one.
+    /// The newest backup.
     pub fn newest(mut self) -> Result<Option<PathBuf>, Flaw> {
+        self.check_one_cluster(Timestamp::MAX)?;
         let last = self.backups.pop();
-        if let Some((path, header)) = &last
-            && self.backups.iter().any(|(_, other)| other.cluster != header.cluster)
-        {
-            return Err(Flaw::of(
-                path,
-                "the directory also contains backups of other clusters; specify a backup file",
-            ));
-        }
-        self.flaws.pop().map_or_else(|| Ok(last.map(|(path, _)| path)), Err)
+        self.check_none_newer(
+            last.as_ref().map_or(0, |(_, header)| header.wall_ms()),
+            Timestamp::MAX,
+        )?;
+        Ok(last.map(|(path, _)| path))
     }
+
+    /// Returns whether a schedule writes to the directory.
+    pub fn has_schedule(&self) -> bool {
+        self.backups.iter().any(is_scheduled)
+    }
+
+    pub(crate) fn check_one_cluster(&self, until: Timestamp) -> Result<(), Flaw> {
+        let mut backups = self.backups.iter().filter(|(_, header)| header.at <= until);
+        match backups.next_back() {
+            Some((path, last)) if backups.any(|(_, other)| other.cluster != last.cluster) => {
+                Err(Flaw::of(
+                    path,
+                    "the directory also contains backups of other clusters; specify a backup file",
+                ))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Fails if a file that cannot be read might be a backup from after the wall time `wall_ms`, up to `until`.
+    pub(crate) fn check_none_newer(&self, wall_ms: u64, until: Timestamp) -> Result<(), Flaw> {
+        let may_be_newer =
+            |time: &Option<u64>| time.is_none_or(|ms| ms > wall_ms && ms <= until.millis());
+        self.flaw_times
+            .iter()
+            .rposition(may_be_newer)
+            .map_or(Ok(()), |place| Err(self.flaws[place].clone()))
+    }
+}
+
+/// The word in the names of the backups that a schedule takes.
+pub(crate) const SCHEDULED: &str = "scheduled";
+
+pub(crate) fn is_scheduled((path, header): &(PathBuf, Header)) -> bool {
+    path.ends_with(header.file_name_by(SCHEDULED))
+}
+
+/// The wall time in a name that [`Header::file_name`] has made, in milliseconds.
+fn time_in_name(path: &Path) -> Option<u64> {
+    let (time, _) = path.file_name()?.to_str()?.split_once("Z-")?;
+    let time = chrono::NaiveDateTime::parse_from_str(time, "%Y-%m-%dT%H%M%S%.3f").ok()?;
+    time.and_utc().timestamp_millis().try_into().ok()
 }
 
 /// One file of a chain, with the entry at which it stands.

@@ -54,6 +54,12 @@ impl SourceTime {
     }
 }
 
+/// The members' time if cluster time lags behind it. Restored keys that are due by then would not expire by themselves.
+pub(crate) async fn time_ahead_of_cluster<S: Store>(store: &S) -> Result<Option<u64>, S::Error> {
+    let time = catalog::time(store).await?;
+    Ok((time.known_lag_ms() > 0).then_some(time.wall_ms))
+}
+
 /// Makes all later versions of a cluster higher than any that the source of a backup can have issued. Returns false,
 /// and changes nothing, if the cluster's format version or the user's permissions do not allow that.
 ///

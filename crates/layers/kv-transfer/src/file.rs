@@ -127,6 +127,11 @@ impl Header {
         format!("{}-{kind}.{EXTENSION}", self.time().replace(':', ""))
     }
 
+    /// The same with a word that tells who has taken it. Scripts look for the end of the name, so that stays.
+    pub fn file_name_by(&self, origin: &str) -> String {
+        self.file_name().replacen("Z-", &format!("Z-{origin}-"), 1)
+    }
+
     pub(crate) fn system(&self) -> Option<KeyspaceId> {
         self.keyspaces.iter().find(|it| it.name == kv_types::lease::KEYSPACE).map(|it| it.id)
     }
@@ -198,7 +203,7 @@ impl Tally {
 }
 
 /// The reason for which a backup is of no use.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct Flaw(pub String);
 
 impl Flaw {
@@ -231,6 +236,11 @@ pub trait Storage: Files + Send {
 
     /// Deletes a file if it exists.
     fn delete(&self, path: &Path) -> io::Result<()>;
+
+    /// Deletes many files, in any order.
+    fn delete_all(&self, paths: &[PathBuf]) -> io::Result<()> {
+        paths.iter().try_for_each(|path| self.delete(path))
+    }
 }
 
 /// A file that is being written. It stays invisible until it is finished, so it is either complete or absent.
@@ -261,6 +271,8 @@ pub(crate) struct Writer<W> {
     checksum: u64,
     entries: Vec<Entry>,
     bytes: usize,
+    /// False until the first entry.
+    pub(crate) has_entries: bool,
 }
 
 impl<W: Write> Writer<W> {
@@ -281,7 +293,14 @@ impl<W: Write> Writer<W> {
         block_bytes: usize,
     ) -> io::Result<Self> {
         out.write_all(&[&magic[..], &version.to_le_bytes()].concat())?;
-        let mut writer = Self { out, block_bytes, checksum: 0, entries: Vec::new(), bytes: 0 };
+        let mut writer = Self {
+            out,
+            block_bytes,
+            checksum: 0,
+            entries: Vec::new(),
+            bytes: 0,
+            has_entries: false,
+        };
         writer.write_block(header)?;
         if version >= 2 {
             writer.write_block(&header.schema)?;
@@ -294,6 +313,7 @@ impl<W: Write> Writer<W> {
         let is_last = matches!(entry, Entry::End(_));
         self.bytes += codec::encoded_bytes(&entry);
         self.entries.push(entry);
+        self.has_entries = true;
         if self.bytes < self.block_bytes && !is_last {
             return Ok(());
         }

@@ -33,6 +33,7 @@ pub mod rdb;
 pub mod record;
 mod restore;
 mod schedule;
+mod seal;
 mod store;
 mod take;
 #[cfg(test)]
@@ -44,18 +45,21 @@ pub use atomic::{Existing, import_atomically, import_atomically_with};
 pub use chain::{Chain, Shelf};
 pub use clocks::{SourceTime, advance_time};
 pub use cluster::{Cluster, Sizes};
-pub use continuous::{ChangeFile, Replay, RestorePoint, Selection, standby_position};
+pub use continuous::{
+    Archive, ChangeFile, Replay, RestorePoint, Selection, abandon, standby_header, standby_position,
+};
 pub use file::{EXTENSION, Files, Flaw, Header, Space, Storage, Upload};
 pub use kinds::Kinds;
 pub use leased::leased_keys;
 pub use load::{Fence, Load, operations, patiently};
 pub use permissions::PermissionChanges;
-pub use restore::{MissingIndex, Plan, Restore};
+pub use restore::{MissingIndex, Plan, Restore, check_resumable};
 pub use schedule::{Schedule, Scheduler};
+pub use seal::sealed_keyspaces;
 pub use store::{ImportOptions, KEEP_PERSISTENT, import, import_with};
 pub use take::{Attempt, Backup};
 pub use undelete::{Undelete, Undeleted};
-pub use value::Value;
+pub use value::{AHEAD_KEYS, Value};
 
 /// The failure of a transfer. *If it was writing keys, some of them may be there; otherwise nothing was changed.*
 #[derive(Debug)]

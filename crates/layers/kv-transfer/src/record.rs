@@ -72,7 +72,10 @@ impl Record {
 
     /// Returns whether its key or its field has expired at a time, in milliseconds since 1970.
     pub fn has_expired(&self, now_ms: u64) -> bool {
-        let has_field_expired = matches!(self.item, Item::Field { expires: Some(end), .. } if moment::millis(end) <= now_ms);
+        let has_field_expired = match self.item {
+            Item::Field { expires: Some(end), .. } => moment::millis(end) <= now_ms,
+            _ => false,
+        };
         has_field_expired || self.has_key_expired(now_ms)
     }
 

@@ -13,11 +13,12 @@ use kv_types::op::{Key, Value};
 use kv_types::planted;
 use kv_types::txn::TxnWrite;
 use kv_types::values::{
-    End, Expiry, HashOp, KeyOp, Lifetime, ListOp, Number, Only, Op, SetOp, SortedOp, StreamOp,
-    StringOp, When,
+    End, Expiry, HashOp, KeyOp, Lifetime, ListOp, Number, Only, Op, Output, SetOp, SortedOp,
+    StreamOp, StringOp, When,
 };
 
 use crate::atomic::Existing;
+use crate::clocks::SourceTime;
 use crate::cluster::{Cluster, Sizes, side_by_side};
 use crate::record::{Item, Record};
 use crate::{Error, load, moment};
@@ -44,9 +45,25 @@ impl ImportOptions {
             kv_types::oracle::millis(store.unix_time())
         } else {
             // The cluster's time decides, so that a fast clock on this machine cannot drop live keys.
-            catalog::timestamp(store).await?.millis()
+            // If it lags, a record may have expired by the members' clocks already.
+            let now = SourceTime::of(store, catalog::timestamp(store).await?).await?;
+            now.at.millis() + now.lag_ms
         };
         Ok(Self { now_ms, skips_default_ttl: false })
+    }
+
+    /// The options for one key. Records that add to a collection with a TTL leave that TTL alone.
+    async fn for_key<S: Handle>(
+        self,
+        cluster: &Cluster<S>,
+        key: &Key,
+        records: &[Record],
+    ) -> Result<Self, S::Error> {
+        if !self.skips_default_ttl || records.first().is_some_and(replaces) {
+            return Ok(self);
+        }
+        let ttl: Output = cluster.run(key, Op::Key(KeyOp::Ttl), None).await?;
+        Ok(Self { skips_default_ttl: !matches!(ttl, Output::Int(0..)), ..self })
     }
 }
 
@@ -147,16 +164,16 @@ impl Round {
             return put_all(cluster, keyspace, plain).await;
         }
         let put = |(key, value)| TxnOp::Put { key, value: Value::String(value) };
-        let update = |(key, records): (Key, Vec<Record>)| {
-            let delete: Option<Op> =
-                (existing == Existing::Replace).then_some(Op::Key(KeyOp::Delete));
+        let mut ops: Vec<TxnOp> = plain.into_iter().map(put).collect();
+        for (key, records) in typed {
+            let (delete, options) = match existing {
+                Existing::Replace => (Some(Op::Key(KeyOp::Delete)), options),
+                _ => (None, options.for_key(cluster, &key, &records).await?),
+            };
             let updates =
                 records.chunk_by(go_together).flat_map(|part| updates_with(part, options));
-            let ops = delete.into_iter().chain(updates);
-            TxnOp::Run { key, ops: ops.collect() }
-        };
-        let ops: Vec<TxnOp> =
-            plain.into_iter().map(put).chain(typed.into_iter().map(update)).collect();
+            ops.push(TxnOp::Run { key, ops: delete.into_iter().chain(updates).collect() });
+        }
         load::patiently(&cluster.store, || load::commit(&cluster.store, None, &ops)).await.map(drop)
     }
 
@@ -221,6 +238,8 @@ async fn write<S: Handle>(
     records: Vec<Record>,
     options: ImportOptions,
 ) -> Result<(), Error<S::Error>> {
+    let options = options.for_key(cluster, &key, &records).await;
+    let options = options.map_err(|error| Error::Key(key.bytes.clone(), error))?;
     for run in records.chunk_by(go_together) {
         for part in run.chunks(cluster.sizes.write_elements) {
             let result = cluster.update(&key, updates_with(part, options)).await;

@@ -1,6 +1,7 @@
 //! Taking a backup: the hold, the moment, and the differences from the backup before.
 
 use std::io::Write;
+use std::mem;
 use std::path::Path;
 
 use kv_router::{Answer, Call, CallError};
@@ -9,7 +10,7 @@ use kv_task::{Handle, StoreError as _};
 use kv_types::access::Access;
 use kv_types::id::{ClusterId, KeyspaceId, Timestamp};
 use kv_types::index::{Index, SchemaView, Shape};
-use kv_types::keyspace::DEFAULT_NAME;
+use kv_types::keyspace::{DEFAULT_NAME, RESTORE_NAME};
 use kv_types::lease;
 use kv_types::op::{Key, KeyRange, Row};
 use kv_types::values::{ErrorKind, Head};
@@ -21,7 +22,7 @@ use crate::clocks::SourceTime;
 use crate::cluster::{Cluster, if_known};
 use crate::file::{Entry, Files, Flaw, Header, SchemaItem, Space, Tally, Writer};
 use crate::leased::Omitted;
-use crate::value::Value;
+use crate::value::{AHEAD_KEYS, Value};
 
 /// The number of moments that are tried. One is lost if a keyspace is dropped, or if a replica that was
 /// filled anew lacks old versions of a busy key.
@@ -139,7 +140,11 @@ async fn spaces<S: Handle>(store: &S) -> Result<Vec<Space>, S::Error> {
     let default =
         Space { id: KeyspaceId::DEFAULT, name: DEFAULT_NAME.into(), settings: Vec::new() };
     let named = catalog::keyspaces(store).await?.catalog.keyspaces.into_iter();
-    let named = named.map(|it| Space { id: it.id, settings: it.settings(), name: it.name });
+    let named = named.filter(|it| it.name != RESTORE_NAME).map(|it| Space {
+        id: it.id,
+        settings: it.settings(),
+        name: it.name,
+    });
     Ok([default].into_iter().chain(named).collect())
 }
 
@@ -186,31 +191,37 @@ impl<S: Handle> Attempt<'_, S> {
                     let head = Head::from_value(&found.value).map_err(S::Error::from)?;
                     saver.add(Value { cluster, at, key, head }, found.version).await?;
                 }
+                // The values keep their page of the listing in memory.
+                saver.flush().await?;
             }
         }
-        saver.finish()
+        saver.finish().await
     }
 }
 
 /// The writer of the differences between a base and the keys that it is given in order.
-struct Saver<W> {
+struct Saver<'a, S, W> {
     writer: Writer<W>,
     base: Option<Chain>,
     /// The first key of the base that has not been compared.
     ahead: Option<(Key, Timestamp)>,
+    /// The keys that are yet to be written, and the values of those that have a version.
+    keys: Vec<(Key, Option<Timestamp>)>,
+    values: Vec<Value<'a, S>>,
     tally: Tally,
     saved_count: u64,
     deleted_count: u64,
 }
 
-impl<W: Write> Saver<W> {
+impl<'a, S: Handle, W: Write> Saver<'a, S, W> {
     fn new(writer: Writer<W>, mut base: Option<Chain>) -> Result<Self, Flaw> {
         let ahead = base.as_mut().map_or(Ok(None), Chain::next_key)?;
-        Ok(Self { writer, base, ahead, tally: Tally::default(), saved_count: 0, deleted_count: 0 })
+        let (keys, values, tally) = Default::default();
+        Ok(Self { writer, base, ahead, keys, values, tally, saved_count: 0, deleted_count: 0 })
     }
 
     /// Records the base's keys below `key`, or all, as gone. Returns the version of `key` in the base.
-    fn catch_up<E>(&mut self, key: Option<&Key>) -> Result<Option<Timestamp>, Error<E>> {
+    async fn catch_up(&mut self, key: Option<&Key>) -> Result<Option<Timestamp>, Error<S::Error>> {
         while let Some((old, version)) =
             self.ahead.take_if(|old| key.is_none_or(|key| old.0 <= *key))
         {
@@ -218,30 +229,48 @@ impl<W: Write> Saver<W> {
             if key == Some(&old) {
                 return Ok(Some(version));
             }
-            self.writer.push(Entry::Key(old, None)).map_err(Error::Output)?;
             self.deleted_count += 1;
+            self.push(old, None).await?;
         }
         Ok(None)
     }
 
-    async fn add<S: Handle>(
+    async fn add(
         &mut self,
-        value: Value<'_, S>,
+        value: Value<'a, S>,
         version: Timestamp,
     ) -> Result<(), Error<S::Error>> {
-        let key: &Key = &value.key;
-        self.tally.add(key, version);
+        let key: Key = value.key.clone();
+        self.tally.add(&key, version);
         // An eventual value can change below its newest version, when a late write arrives.
-        if self.catch_up::<S::Error>(Some(key))? == Some(version) && !key.keyspace.is_eventual() {
+        if self.catch_up(Some(&key)).await? == Some(version) && !key.keyspace.is_eventual() {
             return Ok(());
         }
         self.saved_count += 1;
-        self.writer.push(Entry::Key(key.clone(), Some(version))).map_err(Error::Output)?;
-        value.visit(|record| self.writer.push_record(record)).await
+        self.values.push(value);
+        self.push(key, Some(version)).await
     }
 
-    fn finish<E>(mut self) -> Result<[u64; 3], Error<E>> {
-        self.catch_up::<E>(None)?;
+    async fn push(&mut self, key: Key, version: Option<Timestamp>) -> Result<(), Error<S::Error>> {
+        self.keys.push((key, version));
+        if self.keys.len() >= AHEAD_KEYS { self.flush().await } else { Ok(()) }
+    }
+
+    async fn flush(&mut self) -> Result<(), Error<S::Error>> {
+        let values: Vec<Value<'a, S>> = mem::take(&mut self.values);
+        let mut values = values.iter().zip(Value::read_ahead(&values).await?);
+        for (key, version) in mem::take(&mut self.keys) {
+            self.writer.push(Entry::Key(key, version)).map_err(Error::Output)?;
+            if let Some((value, ahead)) = version.and_then(|_| values.next()) {
+                value.visit_with(ahead, |record| self.writer.push_record(record)).await?;
+            }
+        }
+        Ok(())
+    }
+
+    async fn finish(mut self) -> Result<[u64; 3], Error<S::Error>> {
+        self.catch_up(None).await?;
+        self.flush().await?;
         self.writer.push(Entry::End(self.tally)).map_err(Error::Output)?;
         Ok([self.tally.count, self.saved_count, self.deleted_count])
     }

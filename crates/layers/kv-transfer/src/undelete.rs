@@ -8,6 +8,7 @@
 
 use std::collections::BTreeSet;
 use std::mem;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -51,6 +52,8 @@ pub struct Undelete<'a, S> {
     /// The versions of the markers.
     incomplete: BTreeSet<Timestamp>,
     hold: Option<Hold<S>>,
+    /// The keys that were passed over since the last preview began, because their TTL has run out.
+    expired_count: AtomicU64,
 }
 
 /// Updates of a key, and the version that it must have; none if it must be absent.
@@ -95,16 +98,19 @@ impl<'a, S: Handle> Undelete<'a, S> {
             now,
             omitted,
             hold: Hold::begin_at(&cluster.store, Some(at)).await.ok(),
+            expired_count: AtomicU64::new(0),
         })
     }
 
     /// Shows each key that would come back. This also proves that every shard still has the old versions.
-    pub async fn preview(&self, mut visit: impl FnMut(&Key)) -> Result<(), S::Error> {
+    /// Returns the number of keys that would not, because their TTL has run out.
+    pub async fn preview(&self, mut visit: impl FnMut(&Key)) -> Result<u64, S::Error> {
+        self.expired_count.store(0, Ordering::Relaxed);
         let mut rest: Option<KeyRange> = Some(self.range.clone());
         while let Some(values) = self.deleted(&mut rest).await? {
             values.iter().for_each(|value| visit(&value.key));
         }
-        Ok(())
+        Ok(self.expired_count.load(Ordering::Relaxed))
     }
 
     /// Writes the keys, and reports the progress after each transaction. It can be repeated after a failure.
@@ -169,11 +175,13 @@ impl<'a, S: Handle> Undelete<'a, S> {
         let mut values: Vec<Value<'a, S>> = Vec::new();
         for Row { key, found } in rows {
             let head: Head = Head::from_value(&found.value)?;
-            if absent.contains(&key)
-                && !self.omitted.contains(&key, found.version)
-                && head.expires.is_none_or(|end| end > now.millis())
-            {
+            if !absent.contains(&key) || self.omitted.contains(&key, found.version) {
+                continue;
+            }
+            if head.expires.is_none_or(|end| end > now.millis()) {
                 values.push(Value { cluster, at: *at, key, head });
+            } else {
+                self.expired_count.fetch_add(1, Ordering::Relaxed);
             }
         }
         Ok(Some(values))

@@ -1,6 +1,7 @@
 //! `kv backup` and `kv restore`: the files, the progress and the answers around [`kv_transfer`].
 
 mod disk;
+mod follow;
 mod once;
 mod replay;
 mod restore;
@@ -8,6 +9,6 @@ mod take;
 mod verify;
 
 pub(crate) use once::restore_once;
-pub(crate) use restore::restore;
+pub(crate) use restore::{abandon, restore};
 pub(crate) use take::take;
 pub(crate) use verify::verify;

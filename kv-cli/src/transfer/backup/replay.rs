@@ -1,31 +1,30 @@
 //! `kv restore` from a continuous backup: to a point in time, or as a standby with `--follow` and `--promote`.
 
+use std::collections::BTreeMap;
 use std::io::Write;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::thread;
 use std::time::{Duration, Instant};
 
 use kv_client::{Client, ClientError, Timestamp};
-use kv_task::{StoreError as _, catalog};
+use kv_task::catalog;
 use kv_transfer::{
-    ChangeFile, Error, Files, Flaw, Header, Plan, Replay, Restore, RestorePoint, Selection,
+    Archive, ChangeFile, Error, Files, Flaw, Header, Replay, Restore, RestorePoint, Selection,
 };
-use kv_types::id::ClusterId;
-use serde_json::json;
 
-use super::restore::{add_indexes_and_users, compare_permissions, plan, report};
+use super::follow::follow;
+use super::restore::{add_indexes_and_users, plan, report};
 use crate::args::RestoreArgs;
 use crate::exit::ExitCode;
 use crate::failure::Failure;
-use crate::output::{counted, text_of, warn};
+use crate::output::{counted, warn};
 use crate::session::Session;
 use crate::{at, progress};
 
 /// How often the directory is listed for new files.
-const POLL_INTERVAL: Duration = Duration::from_millis(500);
-const RETRY_INTERVAL: Duration = Duration::from_secs(5);
+pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// The time without a new file after which the source counts as silent.
-const SILENCE_MAX: Duration = Duration::from_secs(45);
+pub(super) const SILENCE_MAX: Duration = Duration::from_secs(45);
 /// The longest wait for the standby's timestamps to pass those of the source.
 const CLOCK_WAIT_MS_MAX: u64 = 30_000;
 
@@ -58,14 +57,11 @@ pub(super) fn run(
             "Point --endpoints at the standby.",
         ));
     } else if args.promote && open()?.position().is_none() {
-        return Err(refusal(
-            "this cluster is not a standby: it was promoted already, or has not loaded a full backup",
-            "To make an empty cluster a standby, run 'kv restore --follow'.",
-        ));
-    } else if let Some(position) = open()?.position().filter(|_| args.at.is_none())
+        return Err(not_a_standby());
+    } else if let Some(position) = open()?.position().filter(|_| args.at.is_none() && args.path.is_some())
         // A follower may have got further since the directory was listed.
         && position > point.header.at
-        && position > RestorePoint::find(files, &args.path, Timestamp::MAX)?.header.at
+        && position > RestorePoint::find(files, args.location(), Timestamp::MAX)?.header.at
     {
         return Err(refusal(
             format!(
@@ -76,7 +72,7 @@ pub(super) fn run(
             "Check the location. To discard the newer data, add --at 0s.",
         ));
     } else if args.promote && !args.source_lost && args.at.is_none() {
-        await_last_changes(session, files, &args.path, point.header.at)?;
+        await_last_changes(session, files, args.location(), point.header.at)?;
     }
     let mut replay: Replay<'_, Client> = open()?;
     // The newest point would bring back the mistake that the interrupted restore was to undo.
@@ -97,8 +93,10 @@ pub(super) fn run(
             replay = open()?;
             replay.position().ok_or_else(taken_over)?;
         }
-        if args.at.is_none() {
-            point = RestorePoint::find(files, &args.path, Timestamp::MAX)?;
+        if args.path.is_none() {
+            point = reached_point(session)?;
+        } else if args.at.is_none() {
+            point = RestorePoint::find(files, args.location(), Timestamp::MAX)?;
             point.source_lag_ms = args.source_lag.unwrap_or(0);
         }
     } else if replay.has_begun() && !args.resume && !args.follow {
@@ -109,8 +107,8 @@ pub(super) fn run(
     } else if !args.follow {
         replay.start_over();
     }
-    let ((plan, differences), header): (_, &Header) =
-        (plan(session, args, &point.header)?, &point.header);
+    let header: &Header = &point.header.clone();
+    let (plan, differences) = plan(session, args, header)?;
     let mut restore = client
         .wait(Restore::check_header(&cluster, (header, &plan), replay.has_begun()))
         .map_err(|error| match error {
@@ -123,13 +121,23 @@ pub(super) fn run(
     // A standby has read most files already.
     if !(replay.has_begun() && (args.follow || args.promote)) {
         let bar = progress::bar(session.style.format, "records checked", None);
-        client.wait(restore.check_files(files, &point, || bar.inc(1))).map_err(unusable)?;
+        let mut checked = client.wait(restore.check_files(files, &point, || bar.inc(1)));
+        if let Err(Error::Flaw(Flaw(what))) = &checked {
+            let intact = Archive::open(files, args.location())
+                .and_then(|mut it| it.find_intact(files, header.at));
+            let source_lag_ms: u64 = point.source_lag_ms;
+            point = intact.map_err(|flaw| unusable(flaw.into()))?;
+            point.source_lag_ms = source_lag_ms;
+            warn(session, &format!("restoring the same point from other files, because of {what}"));
+            checked = client.wait(restore.check_files(files, &point, || bar.inc(1)));
+        }
+        checked.map_err(unusable)?;
     }
     if !args.promote {
         client.wait(pass_source_time(session, args, header))?;
     }
     let bar = progress::bar(session.style.format, "records", None);
-    let result = client.wait(replay.advance(files, &args.path, &point, || bar.inc(1)));
+    let result = client.wait(replay.advance(files, args.location(), &point, || bar.inc(1)));
     let record_count: u64 = bar.position();
     let done: String = format!("up to {}", counted(record_count, "record"));
     drop(bar);
@@ -170,7 +178,8 @@ pub(super) fn run(
         warn(
             session,
             &format!(
-                "eventual keyspaces lack the writes after {time}; export and import them: {names}"
+                "eventual keyspaces lack the writes after {time}; restore them from a newer full backup with --only \
+ and --into, or export and import them: {names}"
             ),
         );
     }
@@ -180,78 +189,46 @@ pub(super) fn run(
 
 fn unusable(error: Error<ClientError>) -> Failure {
     let Error::Flaw(Flaw(what)) = error else { return error.into() };
+    refusal(what, "No other files lead to this restore point; choose an earlier one with --at.")
+}
+
+/// Promotes a standby with what it has, without reading any file.
+pub(super) fn promote_without_backups(
+    session: &Session,
+    args: &RestoreArgs,
+    out: &mut dyn Write,
+) -> Result<ExitCode, Failure> {
+    if args.at.is_some() {
+        return Err(Failure::Usage("--at needs the location of the backups".into()));
+    }
+    let no_files: BTreeMap<PathBuf, kv_client::Bytes> = BTreeMap::new();
+    run(session, args, &no_files, reached_point(session)?, out)
+}
+
+fn reached_point(session: &Session) -> Result<RestorePoint, Failure> {
+    let store: &Client = session.client.store();
+    let Some(position) = session.client.wait(kv_transfer::standby_position(store)) else {
+        return Err(not_a_standby());
+    };
+    let header: Option<Header> =
+        session.client.wait(kv_transfer::standby_header(store, position))?;
+    header.map(RestorePoint::reached).ok_or_else(|| {
+        refusal(
+            "this standby has not stored its users, indexes and settings, which needs release 0.5.0",
+            "Name the location of the backups, or keep only the keys with 'kv restore --abandon'.",
+        )
+    })
+}
+
+fn not_a_standby() -> Failure {
     refusal(
-        what,
-        "If a full backup is corrupt, move it away: the restore then starts from the one before.",
+        "this cluster is not a standby: it was promoted already, or has not loaded a full backup",
+        "To make an empty cluster a standby, run 'kv restore --follow'.",
     )
 }
 
 fn taken_over() -> Failure {
     Failure::Dropped { what: "another 'kv restore' has taken over".into(), code: ExitCode::No }
-}
-
-/// Applies new files until another run takes over. It outlasts outages of the bucket and of the standby.
-fn follow(
-    session: &Session,
-    (files, args): (&dyn Files, &RestoreArgs),
-    (mut replay, source): (Replay<'_, Client>, ClusterId),
-    out: &mut dyn Write,
-) -> Result<Result<ExitCode, Error<ClientError>>, Failure> {
-    let (mut printed, mut printed_at): (Timestamp, Instant) = (Timestamp(0), Instant::now());
-    loop {
-        let position: Timestamp = replay.position().unwrap_or_default();
-        let time: String = at::shown(position);
-        if position > printed {
-            session.style.print(
-                &format!("standby is at {time}"),
-                &json!({ "time": time, "version": text_of(position) }),
-                out,
-            )?;
-            out.flush()?;
-            (printed, printed_at) = (position, Instant::now());
-        } else if printed_at.elapsed() > SILENCE_MAX {
-            warn(
-                session,
-                &format!(
-                    "no change file after {time}; is the source running with --backup-continuous?"
-                ),
-            );
-            printed_at = Instant::now();
-        }
-        let step = async {
-            replay.check_fence().await?;
-            for file in ChangeFile::between(files, &args.path, position, Timestamp::MAX)? {
-                // Half of a corrupt file would leave no snapshot to promote.
-                let header: Header = file.verify(files, source)?;
-                // The source may have restricted access since the standby began.
-                if let Ok(plan) =
-                    Plan::of::<ClientError>(&header, args.only.as_deref(), args.into.as_deref())
-                {
-                    compare_permissions(session, args, &header, &plan).await?;
-                }
-                replay.apply(files, &file, &|| {}).await?;
-            }
-            Ok(())
-        };
-        let problem: String = match session.client.wait(step) {
-            Ok(()) => {
-                thread::sleep(POLL_INTERVAL);
-                continue;
-            }
-            Err(Error::Fenced) => {
-                let text: &str = "stopped following: the standby was promoted, or another 'kv restore' has taken over";
-                return session.style.print(text, &json!({ "stopped": true }), out).map(Ok);
-            }
-            Err(Error::Flaw(Flaw(what))) => {
-                format!("{what}; if this persists, restart the command")
-            }
-            Err(Error::Store(error)) if error.may_pass() => error.to_string(),
-            Err(Error::NotFollowed) => "some shards are unavailable".into(),
-            Err(error) => return Ok(Err(error)),
-        };
-        warn(session, &format!("retrying: {problem}"));
-        thread::sleep(RETRY_INTERVAL);
-    }
 }
 
 /// Waits for a restore point that was taken after this call, without trusting any clock: a file that starts at a point

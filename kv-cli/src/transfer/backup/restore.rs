@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use kv_client::indexes::Build;
 use kv_client::{ClientError, Timestamp};
 use kv_transfer::{
-    Chain, ChangeFile, Error, Files, Header, PermissionChanges, Plan, Restore, RestorePoint,
+    Chain, ChangeFile, Error, Files, Flaw, Header, PermissionChanges, Plan, Restore, RestorePoint,
 };
 use kv_types::access::Right;
 use kv_types::keyspace::{DEFAULT_NAME, SYSTEM_NAMES};
@@ -29,15 +29,35 @@ pub(crate) fn restore(
     args: &RestoreArgs,
     out: &mut dyn Write,
 ) -> Result<ExitCode, Failure> {
-    let files: &dyn Files = &*source(&args.path)?;
-    let mut path: PathBuf = args.path.clone();
+    if session.keyspace_name() != DEFAULT_NAME {
+        let name: &str = session.keyspace_name();
+        warn(
+            session,
+            &format!(
+                "a restore ignores the current keyspace '{name}'; choose with --only and --into"
+            ),
+        );
+    }
+    let Some(mut path): Option<PathBuf> = args.path.clone() else {
+        return replay::promote_without_backups(session, args, out);
+    };
+    let files: &dyn Files = &*source(&path)?;
+    let alone = |Flaw(what): Flaw| {
+        let next: &str = "If the backups are lost too, leave out their location to promote the standby as it is.";
+        Failure::Mistyped { what, next: Some(next.into()) }
+    };
     if is_directory(&path) {
         let until: Timestamp = match args.at {
             None => Timestamp::MAX,
             Some(At::Version(version)) => version,
-            Some(time) => ChangeFile::cluster_time(files, &path, time.in_backup()?)?,
+            Some(time) => {
+                let newest = RestorePoint::find(files, &path, Timestamp::MAX).ok();
+                let newest: Timestamp = newest.map(|it| it.header.at).unwrap_or_default();
+                ChangeFile::cluster_time(files, &path, time.in_backup(session, newest)?)?
+            }
         };
-        let mut point = RestorePoint::find(files, &path, until)?;
+        let found = RestorePoint::find(files, &path, until);
+        let mut point = if args.source_lost { found.map_err(alone)? } else { found? };
         point.source_lag_ms = args.source_lag.unwrap_or(0);
         // An interrupted restore must be resumed in the same way, even if its latest point is now a full backup.
         if args.follow
@@ -48,6 +68,8 @@ pub(crate) fn restore(
             return replay::run(session, args, files, point, out);
         }
         path = point.base;
+    } else if args.source_lost && !path.exists() && !kv_bucket::is_url(&path) {
+        return Err(alone(Flaw::of(&path, "it does not exist")));
     } else if args.at.is_some() || args.follow || args.promote {
         return Err(Failure::Usage(format!(
             "{} is not a backup directory, which --at, --follow and --promote need",
@@ -74,17 +96,26 @@ pub(crate) fn restore(
         );
         restore.skip_tables();
     }
+    if args.resume && !args.overwrite {
+        session.remark("comparing the existing keys with the backup");
+        client.wait(kv_transfer::check_resumable(&cluster, Chain::open(files, &path)?, &plan))?;
+    }
     client.wait(replay::pass_source_time(session, args, &header))?;
+    client.wait(restore.seal(args.resume))?;
     let bar = progress::bar(session.style.format, "records", Some(records));
     client.wait(restore.write(files, &path, |count| bar.inc(count))).map_err(|cause| {
         Failure::Partly {
             cause: Box::new(cause.into()),
             done: counted(bar.position(), "record"),
-            next: "Keep clients disconnected, and restore the same backup with --resume.",
+            next: "Keep clients disconnected, and restore the same backup with --resume, or cancel with --abandon.",
         }
     })?;
     drop(bar);
     add_indexes_and_users(session, &restore, &plan, &counted(records, "record"))?;
+    client.wait(restore.finish()).map_err(|cause| {
+        Failure::from(cause)
+            .after("the whole restore", "To let clients write, run 'kv restore --abandon'.")
+    })?;
     if restore.expired_count > 0 {
         let may_have_lagged = header.source_time().lag_ms == 0 && args.source_lag.is_none();
         let hint = ". If 0.4.0 or earlier took this backup after an outage, restore it again with --resume and \
@@ -99,6 +130,20 @@ pub(crate) fn restore(
         );
     }
     report(session, (&plan, differences), &time, (Some(keys), restore.table_count()), out)
+}
+
+/// `kv restore --abandon`.
+pub(crate) fn abandon(session: &Session, out: &mut dyn Write) -> Result<ExitCode, Failure> {
+    let names: Vec<String> = session.client.wait(kv_transfer::abandon(&session.cluster()))?;
+    let text: String = if names.is_empty() {
+        "no restore is in progress".into()
+    } else {
+        format!(
+            "abandoned the restore; these keyspaces accept writes, and may be incomplete: {}",
+            names.join(", ")
+        )
+    };
+    session.style.print(&text, &json!({ "abandoned": names }), out)
 }
 
 /// The parts to restore, and how the permissions will differ from those in the backup. *Nothing is changed.*
@@ -149,12 +194,14 @@ pub(super) fn add_indexes_and_users(
         let create = |on_progress: &mut dyn FnMut(&Build)| {
             client.wait(index.create(&cluster.store, on_progress))
         };
-        crate::indexes::build(session, create).map_err(|cause| Failure::Partly {
-            cause: Box::new(cause),
-            done: done.into(),
-            next: "All keys were restored. To finish the indexes, restore the same backup with \
+        let warning: Option<String> =
+            crate::indexes::build(session, create).map_err(|cause| Failure::Partly {
+                cause: Box::new(cause),
+                done: done.into(),
+                next: "All keys were restored. To finish the indexes, restore the same backup with \
                    --resume.",
-        })?;
+            })?;
+        warning.inspect(|warning| warn(session, warning));
     }
     // Users come last, so that no program logs in to half of its data.
     plan.users.clone().map(|users| client.change_access(users)).transpose().map_err(|cause| {
@@ -174,6 +221,8 @@ pub(super) fn report(
     (keys, table_count): (Option<u64>, u64),
     out: &mut dyn Write,
 ) -> Result<ExitCode, Failure> {
+    // The restore has succeeded, even if the time cannot be read.
+    _ = crate::time::warn_of_lag(session);
     for difference in &differences {
         session.remark(&format!("kv: {}", crate::notation::escaped(difference)));
     }

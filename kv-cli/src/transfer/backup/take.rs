@@ -25,8 +25,8 @@ enum Target<'a> {
     File(&'a Path),
     /// Standard output.
     Pipe,
-    /// A directory, and the backup in it to build on.
-    Directory(&'a Path, Option<PathBuf>),
+    /// A directory, the backup in it to build on, and whether a schedule writes there too.
+    Directory(&'a Path, Option<PathBuf>, bool),
 }
 
 impl<'a> Target<'a> {
@@ -56,18 +56,21 @@ impl<'a> Target<'a> {
         if shelf.backups.iter().any(|(_, header)| header.cluster != cluster) {
             return refuse("contains backups of another cluster; specify a different directory");
         }
-        Ok(Self::Directory(path, if is_full { None } else { shelf.newest()? }))
+        let has_schedule: bool = shelf.has_schedule();
+        Ok(Self::Directory(path, if is_full { None } else { shelf.newest()? }, has_schedule))
     }
 
     fn newest(&self) -> Option<&Path> {
-        if let Self::Directory(_, newest) = self { newest.as_deref() } else { None }
+        if let Self::Directory(_, newest, _) = self { newest.as_deref() } else { None }
     }
 
     fn path(&self, header: &Header) -> PathBuf {
         match self {
             Self::File(path) => path.to_path_buf(),
             Self::Pipe => "-".into(),
-            Self::Directory(directory, _) => directory.join(header.file_name()),
+            // Retention takes a plain name for that of a scheduled backup of an earlier release.
+            Self::Directory(directory, _, true) => directory.join(header.file_name_by("manual")),
+            Self::Directory(directory, ..) => directory.join(header.file_name()),
         }
     }
 }
@@ -94,6 +97,14 @@ fn take_into(
     let storage: &dyn Storage = &*storage(path)?;
     let (cluster, id) = (session.cluster(), session.client.map()?.map.cluster);
     let target = Target::of(storage, path, id, args.full || args.at.is_some())?;
+    if session.keyspace_name() != kv_types::keyspace::DEFAULT_NAME {
+        let name: &str = session.keyspace_name();
+        let advice: &str = "use 'kv export' for one keyspace";
+        crate::output::warn(
+            session,
+            &format!("the backup has all keyspaces and users, not only '{name}'; {advice}"),
+        );
+    }
     let at = args.at.map(|at| at.in_cluster(session)).transpose()?;
     if let Some(time) = crate::status::standby_position(session).map(crate::at::shown) {
         let lacks: &str =

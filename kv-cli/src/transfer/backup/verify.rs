@@ -4,7 +4,7 @@ use std::io::Write;
 use std::path::{Path, PathBuf};
 
 use console::style;
-use kv_transfer::{Chain, ChangeFile, Files, Flaw, Header, Shelf};
+use kv_transfer::{Archive, Chain, ChangeFile, Files, Flaw, Header, Shelf};
 use kv_types::id::Timestamp;
 use kv_types::keyspace::SYSTEM_NAMES;
 use serde_json::json;
@@ -94,6 +94,8 @@ fn read_changes(
     let start: Timestamp = backups.filter(|at| *at >= first).min().unwrap_or(oldest.at);
     let files: Vec<ChangeFile> = ChangeFile::between(source, directory, start, Timestamp::MAX)?;
     files.iter().try_for_each(|file| file.verify(source, oldest.cluster).map(drop))?;
+    // Intact files may still not fit together, so the newest point is planned as a restore would.
+    Archive::open(source, directory)?.find_intact(source, Timestamp::MAX)?;
     let [from, to] = [start, files.last().map_or(start, |last| last.to)].map(crate::at::shown);
     let text: String = format!(
         "{}  {} with restore points from {from} to {to}",

@@ -191,6 +191,25 @@ impl Core {
         if makes_room { Ok(()) } else { self.check_room(shard) }
     }
 
+    /// Refuses a transaction that writes to a keyspace which another session is restoring. Apply cannot, so a restore
+    /// waits for the transactions that were admitted before its seal.
+    pub(crate) fn check_unsealed(
+        &self,
+        shard: ShardId,
+        part: &Part,
+        session: SessionId,
+    ) -> Result<(), Refusal> {
+        planted!(SealIgnoresTransactions, return Ok(()));
+        let Some(Summary { catalog, .. }) = self.summary(shard) else { return Ok(()) };
+        let keyspace_of =
+            |write: &TxnWrite| write.key.keyspace.scripted().unwrap_or(write.key.keyspace);
+        let checked = part
+            .writes
+            .iter()
+            .try_for_each(|write| catalog.check_unsealed(keyspace_of(write), session));
+        checked.map_err(|error| self.as_leader(shard, error.into()))
+    }
+
     /// The writes of a transaction that may exceed the size limit of their keyspace, or copy too much into its feed.
     /// Apply cannot refuse them, so the store has to try them first.
     pub(crate) fn writes_near_limits(&self, shard: ShardId, part: &Part) -> Vec<TxnWrite> {

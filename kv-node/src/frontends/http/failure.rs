@@ -100,6 +100,7 @@ impl From<ClientError> for Failure {
                 (StatusCode::CONFLICT, "exists")
             }
             (Some(ErrorKind::WrongType), _) => (StatusCode::CONFLICT, "wrong_type"),
+            (Some(ErrorKind::ReadOnly), _) => (StatusCode::CONFLICT, "read_only"),
             (Some(ErrorKind::Conflict), _) => (StatusCode::CONFLICT, "siblings"),
             (Some(ErrorKind::KeyspaceFull), _)
             | (_, ClientError::Call { call: CallError::Refused(Refusal::NoSpace { .. }), .. }) => {

@@ -65,7 +65,8 @@ pub(crate) trait Workload: Debug + Sync {
         false
     }
 
-    /// Returns true if its client moves the wall clocks, through a [`Calendar`](crate::kv::cluster::calendar::Calendar).
+    /// Returns true if its client moves the wall clocks, through a
+    /// [`Calendar`](crate::kv::cluster::calendar::Calendar).
     fn moves_clocks(&self) -> bool {
         false
     }

@@ -59,6 +59,10 @@ impl FormatLevel {
     pub const TIME_STEPS: Self = Self(4);
     /// The level at which a key records when it was attached to a lease.
     pub const ATTACHMENTS: Self = Self(4);
+    /// Keyspaces that only a restore may write.
+    pub const SEALS: Self = Self(4);
+    /// Reads of many small collections in one request.
+    pub const BULK_READS: Self = Self(4);
     /// The level at which a transaction can give a new value its default TTL before the commit.
     pub const EARLY_DEFAULT_TTL: Self = Self(4);
     /// The highest level that this program knows.

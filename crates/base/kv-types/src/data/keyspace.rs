@@ -28,7 +28,7 @@ use serde::{Deserialize, Serialize};
 use crate::access::AccessChange;
 use crate::cluster::{ClusterMap, MEMBERS_MAX};
 use crate::eventual::ring::Ring;
-use crate::id::{KeyspaceId, NodeId, ShardId, Timestamp};
+use crate::id::{KeyspaceId, NodeId, SessionId, ShardId, Timestamp};
 use crate::index::SchemaChange;
 use crate::level::FormatLevel;
 use crate::op::Key;
@@ -38,6 +38,8 @@ use crate::values::{ErrorKind, ValueError};
 pub const KEYSPACES_MAX: usize = 256;
 /// The name of keyspace 0.
 pub const DEFAULT_NAME: &str = "default";
+/// The keyspace that exists while `default` is being restored. It holds the seal of `default`, which has no settings.
+pub const RESTORE_NAME: &str = "kv.restore";
 /// The keyspaces in which the store keeps things of its own. They cannot be dropped.
 pub const SYSTEM_NAMES: [&str; 3] = [crate::lease::KEYSPACE, "redis.system", "http.system"];
 /// The default TTL of `http.system`: the time for which a receipt is kept.
@@ -136,6 +138,10 @@ pub enum Setting {
     Read(Option<u64>),
     /// Writes that do not know of each other are kept side by side. It is set for good at the creation.
     Siblings,
+    /// Only this client session may write, because it is restoring the keyspace. Whatever number a client sends, apply
+    /// stores that of its session. Since level 4.
+    #[doc(hidden)]
+    Sealed(Option<u64>),
 }
 
 impl Setting {
@@ -144,9 +150,16 @@ impl Setting {
             Self::RetentionMs(number) | Self::DefaultTtlMs(number) | Self::BytesMax(number) => {
                 number
             }
-            Self::Replicas(number) | Self::Write(number) | Self::Read(number) => number,
+            Self::Replicas(number)
+            | Self::Write(number)
+            | Self::Read(number)
+            | Self::Sealed(number) => number,
             Self::Siblings => Some(1),
         }
+    }
+
+    fn is_seal(self) -> bool {
+        matches!(self, Self::Sealed(_))
     }
 
     fn is_like(self, other: Self) -> bool {
@@ -161,6 +174,7 @@ impl Setting {
             Self::DefaultTtlMs(_) => {
                 (1..=DURATION_MS_MAX, "the default TTL must be from 1 ms to 100 years")
             }
+            Self::Sealed(_) => return Ok(()),
             Self::BytesMax(_) => (1..=u64::MAX, "the size limit must be at least 1 byte"),
             Self::Replicas(_) | Self::Write(_) | Self::Read(_) | Self::Siblings => {
                 (1..=MEMBERS_MAX as u64, "the number of nodes must be from 1 to 256")
@@ -204,7 +218,13 @@ impl Keyspace {
 
     /// The settings that have a number.
     pub fn settings(&self) -> Vec<Setting> {
-        self.settings.iter().copied().filter(|setting| setting.number().is_some()).collect()
+        let is_set = |setting: &Setting| setting.number().is_some() && !setting.is_seal();
+        self.settings.iter().copied().filter(is_set).collect()
+    }
+
+    /// Returns whether a restore has closed it to all other writers.
+    pub fn is_sealed(&self) -> bool {
+        self.setting(Setting::Sealed).is_some()
     }
 
     /// N, W or R of an eventual keyspace.
@@ -243,7 +263,8 @@ impl Keyspace {
     fn set(&mut self, settings: Vec<Setting>) {
         for setting in settings {
             self.settings.retain(|old| !old.is_like(setting));
-            self.settings.push(setting);
+            // A lifted seal leaves no trace, so that clients of earlier releases can read the keyspace.
+            self.settings.extend((setting != Setting::Sealed(None)).then_some(setting));
             self.is_full &= !matches!(setting, Setting::BytesMax(_));
         }
     }
@@ -335,6 +356,11 @@ impl KeyspaceChange {
     /// The level from which on a log may hold it.
     pub(crate) fn level(&self) -> FormatLevel {
         match self {
+            Self::Create(_, settings) | Self::Alter(_, settings)
+                if settings.iter().any(|it| it.is_seal()) =>
+            {
+                FormatLevel::SEALS
+            }
             Self::Create(..)
             | Self::Alter(..)
             | Self::Drop(_)
@@ -343,6 +369,16 @@ impl KeyspaceChange {
             Self::Retire(_) | Self::Undrop { .. } | Self::Purge(_) => FormatLevel::UNDROP,
             Self::Schema(change) => change.level(),
             Self::Access { change, .. } => change.level(),
+        }
+    }
+
+    /// Makes the seals that it sets those of a session.
+    pub(crate) fn assign_seals(&mut self, session: SessionId) {
+        let (Self::Create(_, settings) | Self::Alter(_, settings)) = self else { return };
+        for setting in settings {
+            if let Setting::Sealed(Some(owner)) = setting {
+                *owner = session.opened_ts.0;
+            }
         }
     }
 
@@ -439,7 +475,9 @@ impl Catalog {
 
     /// The level from which on a log may hold it.
     pub(crate) fn level(&self) -> FormatLevel {
-        if self.keyspaces.iter().any(|it| it.retired().is_some()) {
+        if self.keyspaces.iter().any(Keyspace::is_sealed) {
+            FormatLevel::SEALS
+        } else if self.keyspaces.iter().any(|it| it.retired().is_some()) {
             FormatLevel::UNDROP
         } else {
             FormatLevel::VALUES
@@ -483,6 +521,31 @@ impl Catalog {
         } else {
             Err(ErrorKind::NoKeyspace.because("the keyspace was dropped"))
         }
+    }
+
+    /// Refuses a write to a keyspace that another session is restoring.
+    #[doc(hidden)]
+    pub fn check_unsealed(&self, id: KeyspaceId, session: SessionId) -> Result<(), ValueError> {
+        let holder: Option<&Keyspace> = if id == KeyspaceId::DEFAULT {
+            self.keyspaces.iter().rfind(|keyspace| keyspace.name == RESTORE_NAME)
+        } else {
+            self.get(id)
+        };
+        if holder
+            .and_then(|it| it.setting(Setting::Sealed))
+            .is_none_or(|owner| owner == session.opened_ts.0)
+        {
+            return Ok(());
+        }
+        Err(ErrorKind::ReadOnly.because(
+            "the keyspace is read-only, because it is being restored or belongs to a standby; finish that with \
+             'kv restore --resume' or '--promote', or cancel it with 'kv restore --abandon'",
+        ))
+    }
+
+    /// Removes the seals, which clients of earlier releases cannot decode.
+    pub(crate) fn hide_seals(&mut self) {
+        self.keyspaces.iter_mut().for_each(|keyspace| keyspace.set([Setting::Sealed(None)].into()));
     }
 
     /// The eventual keyspaces.

@@ -102,6 +102,10 @@ pub enum Inspection {
     /// The number of the shard's strings in the first page of a range, as 8 big-endian bytes, and the key at which the
     /// next page begins (`Values`).
     StringCount(KeyRange),
+    /// Reads of the elements or field TTLs of collections on this shard, in the order of their keys (`Values`). Each
+    /// result is an encoded `Output`. The shard stops at a read that fails, or when it has done enough. Since protocol
+    /// 12.
+    Elements(KeyspaceId, Vec<(Bytes, Op)>),
 }
 
 impl Inspection {
@@ -110,6 +114,13 @@ impl Inspection {
         match self {
             Self::KeyCount(id) | Self::KeyAt(id, _) => KeyRange::from(..).within(*id),
             Self::StringCount(range) => range.clone(),
+            Self::Elements(keyspace, reads) => {
+                let keys = reads.iter().map(|(key, _)| key);
+                let first = keys.clone().min().cloned().unwrap_or_default();
+                let end: Vec<u8> = [keys.max().map_or(&[][..], |last| last), &[0]].concat();
+                let key = |bytes| Key { keyspace: *keyspace, bytes };
+                KeyRange { start: key(first), end: Some(key(end.into())) }
+            }
             Self::RandomFields { key, .. } => {
                 let end = Key { bytes: [&key.bytes[..], &[0]].concat().into(), ..*key };
                 KeyRange { start: key.clone(), end: Some(end) }

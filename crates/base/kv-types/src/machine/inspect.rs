@@ -1,15 +1,24 @@
 //! Answers to [`Inspection`]s.
 
 use alloc::boxed::Box;
+use alloc::vec::Vec;
 
 use bytes::Bytes;
 
 use super::Machine;
 use super::view::{ReadView, StoredPage, with_rows};
-use crate::id::Timestamp;
+use crate::codec;
+use crate::id::{KeyspaceId, Timestamp};
 use crate::op::{Key, PageLimit};
 use crate::read::{Answer, Inspection};
-use crate::values::{Datum, Done, Kind, Output, Slot, Trial, ValueError, WORK_MAX};
+use crate::values::{
+    Datum, Done, HashOp, Kind, ListOp, Op, Output, SetOp, Slot, SortedOp, StreamOp, Trial,
+    ValueError, WORK_MAX,
+};
+
+/// The reads and the bytes after which [`Inspection::Elements`] stops, so that it does not hold up its shard.
+const READS_MAX: usize = 1_024;
+const BYTES_MAX: usize = 1024 * 1024;
 
 impl Machine {
     pub(super) fn inspect<V: ReadView>(
@@ -37,6 +46,7 @@ impl Machine {
                 let count: Bytes = Bytes::copy_from_slice(&(strings.count() as u64).to_be_bytes());
                 Ok(Output::Values([Some(count), next.map(|key| key.bytes)].into()))
             }
+            Inspection::Elements(keyspace, reads) => Ok(elements(view, *keyspace, reads, at)?),
             Inspection::RandomFields { key: key @ Key { keyspace, .. }, count, seed } => {
                 let head: Option<Datum> = view.newest(key, at)?.and_then(|(_, head)| head);
                 with_rows(view, at, |fetch| {
@@ -48,4 +58,46 @@ impl Machine {
         let done = Done { moment: Some(at.into()), result };
         Ok(Answer::Tried(Box::new(Trial { done, after: None, work: 0 })))
     }
+}
+
+/// Answers [`Inspection::Elements`]. All its reads together get the work of one operation.
+fn elements<V: ReadView>(
+    view: &V,
+    keyspace: KeyspaceId,
+    reads: &[(Bytes, Op)],
+    at: Timestamp,
+) -> Result<Output, V::Error> {
+    let is_allowed = |op: &Op| {
+        let is_listing: bool = matches!(
+            op,
+            Op::List(ListOp::Range(..))
+                | Op::Set(SetOp::Members(..))
+                | Op::Sorted(SortedOp::Range { .. })
+                | Op::Hash(HashOp::Fields(..) | HashOp::Ttl(_))
+                | Op::Stream(StreamOp::Cells(..))
+        );
+        is_listing && op.check().is_ok()
+    };
+    let (mut results, mut bytes, mut work_left) = (Vec::<Option<Bytes>>::new(), 0, WORK_MAX);
+    for of_key in reads[..reads.len().min(READS_MAX)].chunk_by(|one, other| one.0 == other.0) {
+        let key = Key { keyspace, bytes: of_key[0].0.clone() };
+        let head: Option<Datum> = view.newest(&key, at)?.and_then(|(_, head)| head);
+        let read: Result<(), ValueError> = with_rows(view, at, |fetch| {
+            let mut slot = Slot::open((keyspace, head), fetch, at.into(), work_left)?;
+            for (_, op) in of_key.iter().take_while(|(_, op)| is_allowed(op)) {
+                let encoded: Vec<u8> = codec::encode(&slot.run(op)?);
+                bytes += encoded.len();
+                results.push(Some(encoded.into()));
+                if bytes >= BYTES_MAX {
+                    break;
+                }
+            }
+            work_left = slot.work_left();
+            Ok(())
+        })?;
+        if read.is_err() || bytes >= BYTES_MAX || !of_key.iter().all(|(_, op)| is_allowed(op)) {
+            break;
+        }
+    }
+    Ok(Output::Values(results))
 }

@@ -70,8 +70,8 @@ pub enum Query {
     /// The same index read on several shards, each with the entry that it must have applied. The store answers with
     /// [`Answer::Pages`], and skips a missing shard.
     Selects(Box<Select>, Vec<Option<(ShardId, LogIndex)>>),
-    /// Whether the size limits of their keyspaces have room for the writes of a transaction, for the machine. The answer
-    /// is [`Answer::Refused`] if not.
+    /// Whether the size limits of their keyspaces have room for the writes of a transaction, for the machine. The
+    /// answer is [`Answer::Refused`] if not.
     Quotas(Vec<TxnWrite>),
 }
 

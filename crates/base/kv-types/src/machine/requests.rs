@@ -64,6 +64,11 @@ impl Machine {
             return Ok((WriteBatch::default(), outcome));
         }
         self.advance_to(moment.at);
+        if let Err(error) = self.ledger.catalog.check_unsealed(op.key().keyspace, request.session) {
+            let result = WriteResult::Done(Box::new(Done { moment: None, result: Err(error) }));
+            self.sessions.record(&request, Remembered::Written(result.clone()));
+            return Ok((WriteBatch::default(), Outcome::Written(result)));
+        }
         let mut writer =
             Writer::new(view, (&mut self.ledger, self.level), moment.at, Source::Request);
         let result = writer.execute(op, moment)?;
@@ -92,11 +97,12 @@ impl Machine {
         &mut self,
         view: &V,
         request: RequestId,
-        change: KeyspaceChange,
+        mut change: KeyspaceChange,
     ) -> Result<Outcome, V::Error> {
         if let Some(outcome) = self.earlier_outcome(view, &request)? {
             return Ok(outcome);
         }
+        change.assign_seals(request.session);
         let result = if let KeyspaceChange::Schema(change) = change {
             self.change_schema(change)
         } else if let KeyspaceChange::Access { change, was_open } = change {

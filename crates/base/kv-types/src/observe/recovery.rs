@@ -120,6 +120,17 @@ impl Findings {
     }
 
     pub(super) fn backups(&mut self, all: &Sightings) {
+        let schedules = || all.reports().filter_map(|report| report.host.backups.as_ref());
+        if schedules().next().is_some() && schedules().all(|schedule| !schedule.is_runner) {
+            let advice: &str =
+                "One takes over within seconds; otherwise check the logs of the nodes.";
+            self.add(
+                (Note, Topic::Backup),
+                &[],
+                "no node runs the backups at the moment".into(),
+                advice,
+            );
+        }
         for (status, report) in all.answers() {
             let Some(BackupStatus {
                 is_runner: true,

@@ -13,15 +13,19 @@
 //! `since` has a line for every variant that clients and nodes can send first, so that a new one
 //! cannot be forgotten.
 
+use alloc::sync::Arc;
+
 use super::{
     AccessMessage, Added, AdminReply, AdminRequest, ClientReply, ClientRequest, Context,
     ForwardMessage, Frame, KeyspaceMessage, NodeRequest, PeerFrame, PeerMessage, Refusal,
     RefusalClass, RequestFrame, SchemaMessage, TxnReply, TxnRequest,
 };
+use crate::eventual;
 use crate::id::NodeId;
 use crate::keyspace::KeyspaceChange;
 use crate::level::FormatLevel;
 use crate::op::WriteResult;
+use crate::read::Inspection;
 use crate::values::{Datum, ErrorKind, Op};
 
 /// The first version, which clients and nodes of the first release speak. It is served for ever.
@@ -95,6 +99,11 @@ impl ClientRequest {
             Self::TxnWith(with) => with.step.since().max(VERSION_FEWER_ROUNDS),
             Self::Select { select, .. } => version_of(select.level()),
             Self::Schema | Self::Access | Self::Changes { .. } => VERSION_RUNS,
+            Self::Inspect { inspection, .. }
+                if matches!(**inspection, Inspection::Elements(..)) =>
+            {
+                version_of(FormatLevel::BULK_READS)
+            }
             Self::ReadMany { .. } | Self::Inspect { .. } => VERSION_BATCHES,
             Self::SelectMany { select, .. } => version_of(select.level()).max(VERSION_FEWER_ROUNDS),
             Self::Write { op, .. } => version_of(op.level()),
@@ -228,6 +237,22 @@ impl ClientReply {
         }
     }
 
+    fn without_seals(mut self, version: u8) -> Self {
+        if let Self::Keyspaces(view) = &mut self {
+            view.catalog.hide_seals();
+        } else if let Self::Eventual(_, reply) = &mut self
+            && let eventual::Reply::Catalog(catalog) = &mut **reply
+        {
+            Arc::make_mut(catalog).hide_seals();
+        } else if let Self::Written(WriteResult::Done(done)) = &self
+            && let Err(error) = &done.result
+            && error.kind == ErrorKind::ReadOnly
+        {
+            return Self::Refused(error.clone().into()).for_version(version);
+        }
+        self
+    }
+
     /// The reply as a client that speaks `version` understands it.
     pub fn for_version(mut self, version: u8) -> Self {
         if version < version_of(FormatLevel::JSON_V2) {
@@ -237,6 +262,9 @@ impl ClientReply {
             {
                 schema.hide_v2_indexes();
             }
+        }
+        if version < version_of(FormatLevel::SEALS) {
+            self = self.without_seals(version);
         }
         if let Self::Access(mut view) = self {
             let Some(extras) = view.access.extras().cloned() else { return Self::Access(view) };

@@ -21,7 +21,7 @@ use crate::cluster::Cluster;
 use crate::file::{Entry, Header, Tally, Writer};
 use crate::leased::Omitted;
 use crate::record::{Item, Record};
-use crate::value::Value;
+use crate::value::{AHEAD_KEYS, Value};
 use crate::{Error, moment};
 
 /// The most keys that are read at a time. Each may be a string of the maximum size, so fewer follow large ones.
@@ -47,12 +47,14 @@ pub(crate) async fn enable_feeds<S: Handle>(store: &S) -> Result<(), S::Error> {
     Ok(())
 }
 
-/// Writes the changes between two moments.
+/// Writes the changes between two moments, and returns whether there were any. With `is_complete` the file has all
+/// keys, so that it is right on top of any state.
 pub(crate) async fn capture<S: Handle>(
     cluster: &Cluster<S>,
     [previous, header]: [&Header; 2],
+    is_complete: bool,
     out: impl Write,
-) -> Result<(), Error<S::Error>> {
+) -> Result<bool, Error<S::Error>> {
     let shard_count: u32 = answer::map(cluster.store.call(Call::Map).await?).map.shard_count();
     let omitted: Omitted = Omitted::at(cluster, header.system(), header.at).await?;
     let snapshot = Snapshot { cluster, at: header.at, omitted };
@@ -62,7 +64,7 @@ pub(crate) async fn capture<S: Handle>(
         Vec::from_iter(header.keyspaces.iter().map(|it| it.id).filter(|id| !id.is_eventual()))
     {
         // A keyspace that was undropped has keys that no feed mentions, and it may have a new name.
-        if name_in(previous, keyspace) == name_in(header, keyspace) {
+        if !is_complete && name_in(previous, keyspace) == name_in(header, keyspace) {
             match snapshot.copy_changed(&mut writer, (keyspace, shard_count), previous.at).await {
                 Err(Error::Store(error))
                     if matches!(
@@ -78,7 +80,9 @@ pub(crate) async fn capture<S: Handle>(
         }
         snapshot.copy_all(&mut writer, keyspace).await?;
     }
-    writer.push(Entry::End(Tally::default())).map_err(Error::Output)
+    let has_changes: bool = writer.has_entries;
+    writer.push(Entry::End(Tally::default())).map_err(Error::Output)?;
+    Ok(has_changes)
 }
 
 fn name_in(header: &Header, keyspace: KeyspaceId) -> Option<&str> {
@@ -110,10 +114,23 @@ impl<S: Handle> Snapshot<'_, S> {
         while let Some(rows) =
             self.cluster.list(&mut rest, self.at, self.cluster.sizes.page_keys).await?
         {
-            for Row { key, found } in rows {
-                if !self.omitted.contains(&key, found.version) {
-                    let head: Head = Head::from_value(&found.value).map_err(S::Error::from)?;
-                    self.write(writer, key, Content::Large(found.version, head)).await?;
+            let (mut versions, mut values): (Vec<Timestamp>, Vec<Value<'_, S>>) =
+                Default::default();
+            for Row { key, found } in
+                rows.into_iter().filter(|row| !self.omitted.contains(&row.key, row.found.version))
+            {
+                let head: Head = Head::from_value(&found.value).map_err(S::Error::from)?;
+                versions.push(found.version);
+                values.push(Value { cluster: self.cluster, at: self.at, key, head });
+            }
+            for (values, versions) in values.chunks(AHEAD_KEYS).zip(versions.chunks(AHEAD_KEYS)) {
+                for ((value, version), ahead) in
+                    values.iter().zip(versions).zip(Value::read_ahead(values).await?)
+                {
+                    writer
+                        .push(Entry::Key(value.key.clone(), Some(*version)))
+                        .map_err(Error::Output)?;
+                    value.visit_with(ahead, |record| writer.push_record(record)).await?;
                 }
             }
         }

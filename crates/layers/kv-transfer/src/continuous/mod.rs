@@ -9,7 +9,10 @@
 //! plan a restore.
 
 mod capture;
+mod loader;
 mod replay;
+mod route;
+mod standby;
 
 use std::mem;
 use std::path::{Path, PathBuf};
@@ -20,7 +23,9 @@ use kv_types::id::{ClusterId, KeyspaceId, Timestamp};
 use kv_types::op::Key;
 use kv_types::planted;
 pub(crate) use replay::PROGRESS_PREFIX;
-pub use replay::{Replay, Selection, standby_position};
+pub use replay::{Replay, Selection, abandon, standby_position};
+pub use route::{Archive, RestorePoint};
+pub use standby::standby_header;
 
 use crate::chain::Shelf;
 use crate::file::{Entry, Files, Flaw, Header, Reader, SchemaItem, time};
@@ -40,7 +45,7 @@ pub struct ChangeFile {
     /// The restore point that it leads to.
     pub to: Timestamp,
     /// How far cluster time was behind the clocks, as it is after an outage.
-    lag_ms: u64,
+    pub(crate) lag_ms: u64,
 }
 
 /// The beginning of the name of a file that ends at `to`. Names sort by it.
@@ -119,7 +124,7 @@ impl ChangeFile {
         let mut run: Vec<Self> = Vec::new();
         let end = |run: &[Self]| run.last().map_or(start, |last| last.to);
         for file in listed.iter().filter(|file| file.to > start) {
-            let mut connects: bool = file.from <= end(&run);
+            let mut connects: bool = file.from <= end(&run) && file.to > end(&run);
             planted!(ChangeFileSkipped, connects = true);
             if connects {
                 while run.split_last().is_some_and(|(_, earlier)| file.from <= end(earlier)) {
@@ -149,12 +154,7 @@ impl ChangeFile {
         let next_start: Option<Timestamp> =
             later.iter().map(|file| file.from).min().filter(|it| *it <= until);
         if wanted.last().map(|last| last.to).max(next_start) > Some(end) {
-            let what = format!(
-                "change files after {} are missing; the last restore point before them is --at {}",
-                time(end),
-                end.0
-            );
-            return Err(Flaw::of(directory, what));
+            return Err(route::missing_after(directory, end));
         }
         Ok(run)
     }
@@ -194,7 +194,7 @@ pub(crate) enum Step {
 }
 
 pub(crate) struct ChangeReader {
-    header: Header,
+    pub(crate) header: Header,
     reader: Reader,
     key: Option<(Key, Timestamp)>,
     is_first: bool,
@@ -232,40 +232,5 @@ impl ChangeReader {
                 }
             }
         }
-    }
-}
-
-/// A moment that can be restored.
-#[derive(Clone, Debug)]
-#[non_exhaustive]
-pub struct RestorePoint {
-    /// The backup to start from.
-    pub base: PathBuf,
-    /// The files to apply to it.
-    pub changes: Vec<ChangeFile>,
-    /// The description of the moment.
-    pub header: Header,
-    /// The lag of cluster time at `base`, if that backup is too old to record one.
-    pub source_lag_ms: u64,
-}
-
-impl RestorePoint {
-    /// The last restore point of a directory at or before `until`.
-    pub fn find(files: &dyn Files, directory: &Path, until: Timestamp) -> Result<Self, Flaw> {
-        let mut shelf: Shelf = Shelf::of(files, directory)?;
-        let none: String = match shelf.backups.first() {
-            Some((_, oldest)) => {
-                format!("no backup is that old; the oldest one is from {}", oldest.time())
-            }
-            None => "the directory contains no backup".into(),
-        };
-        shelf.backups.retain(|(_, header)| header.at <= until);
-        let base: PathBuf = shelf.newest()?.ok_or_else(|| Flaw::of(directory, none))?;
-        let (mut header, _) = Reader::open(files, &base)?;
-        let changes: Vec<ChangeFile> = ChangeFile::between(files, directory, header.at, until)?;
-        if let Some(last) = changes.last() {
-            header = last.open(files, header.cluster)?.header;
-        }
-        Ok(Self { base, changes, header, source_lag_ms: 0 })
     }
 }

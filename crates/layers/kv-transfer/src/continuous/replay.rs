@@ -17,15 +17,16 @@ use kv_types::values::{ErrorKind, ValueError};
 use kv_types::{codec, lease};
 use serde::{Deserialize, Serialize};
 
-use super::{ChangeFile, ChangeReader, RestorePoint, Step};
+use super::loader::Loader;
+use super::{Archive, ChangeFile, ChangeReader, RestorePoint, Step, standby};
 use crate::chain::Chain;
 use crate::cluster::Cluster;
-use crate::file::{Files, Header, Space, time};
+use crate::file::{Files, Flaw, Header, Space, time};
 use crate::leased::is_local_state;
-use crate::load::{Fence, Load};
-use crate::restore::{Plan, Restore, check_target, id_of, lifted, preparation, refuse};
-use crate::store::Round;
-use crate::{Error, moment};
+use crate::load::Fence;
+use crate::restore::{Plan, Restore, id_of, lifted, preparation, refuse, seal_empty};
+use crate::schedule::request_full_backup;
+use crate::{Error, seal};
 
 /// The prefix of the progress keys. The name of the target keyspace follows if only one is restored.
 pub(crate) const PROGRESS_PREFIX: &str = "restoring/";
@@ -72,6 +73,36 @@ pub async fn standby_position<S: Handle>(store: &S) -> Option<Timestamp> {
     codec::decode::<Progress>(&value).ok()?.at
 }
 
+/// Cancels all restores and standbys of a cluster, and returns the keyspaces that they had closed to clients. Their
+/// keys stay as they are, which may be incomplete.
+///
+/// # Errors
+/// Those of the store. The call can be repeated.
+pub async fn abandon<S: Handle>(cluster: &Cluster<S>) -> Result<Vec<String>, Error<S::Error>> {
+    let store: &S = &cluster.store;
+    let mut names: BTreeSet<String> = seal::sealed_keyspaces(store).await?.into_iter().collect();
+    let system =
+        catalog::keyspaces(store).await?.catalog.named(lease::KEYSPACE).ok().map(|it| it.id);
+    let mut rest: Option<KeyRange> = system.map(|id| KeyRange::prefix(PROGRESS_PREFIX).within(id));
+    while let Some(rows) =
+        cluster.list(&mut rest, catalog::timestamp(store).await?, cluster.sizes.page_keys).await?
+    {
+        // The other keys have names that no keyspace can have.
+        let is_progress =
+            |key: &Key| !key.bytes[PROGRESS_PREFIX.len()..].iter().any(|byte| b" /".contains(byte));
+        for key in rows.into_iter().map(|row| row.key).filter(is_progress) {
+            let found = answer::found(store.call(Call::Get { key: key.clone() }).await?);
+            let decode = |Value::String(value): Value| codec::decode::<Progress>(&value).ok();
+            names.extend(
+                found.and_then(|found| decode(found.value)).into_iter().flat_map(|it| it.owned),
+            );
+            store.call(Call::Write(WriteOp::Delete { key })).await?;
+        }
+    }
+    seal::unseal(store, &names.iter().map(String::as_str).collect::<Vec<&str>>()).await?;
+    Ok(names.into_iter().filter(|name| !SYSTEM_NAMES.contains(&name.as_str())).collect())
+}
+
 /// A restore that applies change files.
 pub struct Replay<'a, S> {
     cluster: &'a Cluster<S>,
@@ -79,6 +110,8 @@ pub struct Replay<'a, S> {
     progress: Progress,
     /// The stored progress; none if there is none yet.
     fence: Option<Fence>,
+    /// The keyspaces that this run has sealed.
+    sealed: BTreeSet<String>,
 }
 
 fn progress_key(keyspace: KeyspaceId, selection: Selection<'_>) -> Key {
@@ -99,6 +132,7 @@ impl<'a, S: Handle> Replay<'a, S> {
             selection,
             progress: Progress { run, source, at, until, owned, loaded, targets, base, goal: None },
             fence: None,
+            sealed: BTreeSet::new(),
         };
         let catalog: Catalog = catalog::keyspaces(&cluster.store).await?.catalog;
         let Ok(system) = catalog.named(lease::KEYSPACE) else { return Ok(replay) };
@@ -201,36 +235,54 @@ impl<'a, S: Handle> Replay<'a, S> {
         on_record: impl Fn() + Sync,
     ) -> Result<(), Error<S::Error>> {
         let target: Timestamp = point.header.at;
-        let mut changes: Vec<ChangeFile> = Vec::new();
-        if let Some(at) = self.progress.at {
-            changes = ChangeFile::list(files, directory, at)?;
-            changes.retain(|file| file.to <= target);
-            changes = ChangeFile::reachable(&changes, at);
-        }
-        let end: Option<Timestamp> = changes.last().map(|last| last.to).or(self.progress.at);
-        if end == Some(target) && self.progress.until <= target {
-            // Half of a corrupt file would cost a standby the snapshot that it has.
-            changes
-                .iter()
-                .try_for_each(|file| file.verify(files, self.progress.source).map(drop))?;
+        let is_reachable = |_: &Timestamp| self.progress.until <= target;
+        let direct: Option<Vec<ChangeFile>> = match self.progress.at.filter(is_reachable) {
+            Some(at) => self.intact_run(files, directory, [at, target])?,
+            None => None,
+        };
+        let changes: Vec<ChangeFile> = if let Some(changes) = direct {
             self.take_over().await?;
+            changes
         } else {
-            // Also for an earlier point than before, or if the files from the position on were pruned.
+            // Also for an earlier point than before, or if the files from the position on were pruned or are corrupt.
+            let mut point: RestorePoint = point.clone();
+            // A reload that cannot finish would cost a standby the snapshot that it has.
             if self.progress.at.is_some() {
-                Chain::open(files, &point.base)?.verify()?;
-                point
-                    .changes
-                    .iter()
-                    .try_for_each(|file| file.verify(files, self.progress.source).map(drop))?;
+                let intact: RestorePoint =
+                    Archive::open(files, directory)?.find_intact(files, target)?;
+                point = RestorePoint { source_lag_ms: point.source_lag_ms, ..intact };
             }
             let base = Chain::open(files, &point.base)?.with_source_lag(point.source_lag_ms);
-            self.load_base(base, &on_record).await?;
-            changes.clone_from(&point.changes);
-        }
+            let loaded = self.load_base(base, &on_record).await;
+            loaded.inspect_err(|_| self.sealed.clear())?;
+            point.changes
+        };
         for file in &changes {
             self.apply(files, file, &on_record).await?;
         }
         Ok(())
+    }
+
+    /// The verified change files that lead from one restore point to another; none if there are no such files.
+    fn intact_run(
+        &self,
+        files: &dyn Files,
+        directory: &Path,
+        [from, to]: [Timestamp; 2],
+    ) -> Result<Option<Vec<ChangeFile>>, Flaw> {
+        let mut listed: Vec<ChangeFile> =
+            if from == to { Vec::new() } else { ChangeFile::list(files, directory, from)? };
+        listed.retain(|file| file.to <= to);
+        loop {
+            let run: Vec<ChangeFile> = ChangeFile::reachable(&listed, from);
+            if run.last().map_or(from, |last| last.to) != to {
+                return Ok(None);
+            }
+            match run.iter().find(|file| file.verify(files, self.progress.source).is_err()) {
+                Some(corrupt) => listed.retain(|file| file != corrupt),
+                None => return Ok(Some(run)),
+            }
+        }
     }
 
     async fn load_base(
@@ -277,7 +329,16 @@ impl<'a, S: Handle> Replay<'a, S> {
         file: &ChangeFile,
         on_record: &(impl Fn() + Sync),
     ) -> Result<(), Error<S::Error>> {
-        let mut reader: ChangeReader = file.open(files, self.progress.source)?;
+        let applied = self.load_changes(file.open(files, self.progress.source)?, on_record).await;
+        // The seals may be those of a session that has expired.
+        applied.inspect_err(|_| self.sealed.clear())
+    }
+
+    async fn load_changes(
+        &mut self,
+        mut reader: ChangeReader,
+        on_record: &(impl Fn() + Sync),
+    ) -> Result<(), Error<S::Error>> {
         let mut loader: Loader<'_, S> = self.prepare(&reader.header).await?;
         let mut missing: BTreeMap<KeyspaceId, String> = self.names(&reader.header);
         missing.retain(|id, _| !id.is_eventual() && !self.progress.loaded.contains_key(id));
@@ -291,7 +352,7 @@ impl<'a, S: Handle> Replay<'a, S> {
         if let Some((_, name)) = missing.pop_first() {
             let what = format!(
                 "keyspace '{name}' was dropped and undropped just before {}, and the files lack its keys",
-                time(file.to)
+                time(reader.header.at)
             );
             return refuse(
                 what,
@@ -319,8 +380,12 @@ impl<'a, S: Handle> Replay<'a, S> {
 
     /// Ends the restore. No later run will change the keys.
     pub async fn complete(self) -> Result<(), Error<S::Error>> {
-        let Some(mut fence) = self.fence else { return Ok(()) };
-        fence.replace(&self.cluster.store, None).await
+        let (Some(mut fence), store) = (self.fence, &self.cluster.store) else { return Ok(()) };
+        request_full_backup(store).await?;
+        // In this order, because resuming would delete what clients have written since.
+        fence.replace(store, None).await?;
+        seal::unseal(store, &self.progress.owned.iter().map(String::as_str).collect::<Vec<&str>>())
+            .await
     }
 
     /// The selected keyspaces of a moment, at which the one that is wanted may not exist.
@@ -335,6 +400,9 @@ impl<'a, S: Handle> Replay<'a, S> {
 
     async fn reach(&mut self, header: &Header) -> Result<(), Error<S::Error>> {
         let names: BTreeMap<KeyspaceId, String> = self.names(header);
+        if self.selection.is_none() {
+            standby::remember(&self.cluster.store, header).await?;
+        }
         self.save(|it| {
             (it.at, it.owned, it.loaded) =
                 (Some(header.at), names.values().cloned().collect(), names)
@@ -353,10 +421,12 @@ impl<'a, S: Handle> Replay<'a, S> {
             );
         }
         let mut outdated: BTreeSet<String> = self.progress.owned.clone();
-        for space in spaces.values() {
-            if !outdated.contains(&space.name) {
-                check_target(cluster, &catalog, space, false).await?;
-            }
+        let new: Vec<&Space> =
+            spaces.values().filter(|space| !outdated.contains(&space.name)).collect();
+        if !new.is_empty() {
+            seal_empty(cluster, &new).await?;
+            self.sealed.extend(new.iter().map(|space| space.name.clone()));
+            catalog = catalog::keyspaces(&cluster.store).await?.catalog;
         }
         self.save(|progress| {
             progress.until = progress.until.max(header.at);
@@ -365,6 +435,7 @@ impl<'a, S: Handle> Replay<'a, S> {
             progress.targets.retain(|name, _| progress.loaded.values().any(|it| it == name));
         })
         .await?;
+        self.seal_owned().await?;
         outdated.retain(|name| {
             !SYSTEM_NAMES.contains(&name.as_str())
                 && catalog.named(name).is_ok()
@@ -382,7 +453,8 @@ impl<'a, S: Handle> Replay<'a, S> {
             if (is_new || has_limits)
                 && ![DEFAULT_NAME, lease::KEYSPACE].contains(&space.name.as_str())
             {
-                catalog = self.change(preparation(&catalog, space)).await?;
+                let is_sealed: bool = seal::is_supported(&cluster.store).await?;
+                catalog = self.change(preparation(&catalog, space, is_sealed)).await?;
             } else if is_new {
                 catalog = catalog::keyspaces(&cluster.store).await?.catalog;
             }
@@ -394,14 +466,26 @@ impl<'a, S: Handle> Replay<'a, S> {
             self.save(|progress| progress.targets = targets).await?;
         }
         let fence: Fence = self.fence.clone().expect("the progress was just saved");
-        Ok(Loader {
-            cluster,
-            fence,
-            ids,
-            load: Load::default(),
-            keys: BTreeSet::new(),
-            round: None,
-        })
+        Ok(Loader::new(cluster, fence, ids).await?)
+    }
+
+    /// Takes over the seals of an earlier run.
+    async fn seal_owned(&mut self) -> Result<(), Error<S::Error>> {
+        let (store, owned): (&S, BTreeSet<String>) =
+            (&self.cluster.store, self.progress.owned.clone());
+        let names: Vec<&str> = owned.difference(&self.sealed).map(String::as_str).collect();
+        if names.is_empty() {
+            return Ok(());
+        }
+        seal::seal(store, &names).await?;
+        // A promotion may have ended while this run was paused, and its cluster must not stay read-only.
+        let stored: Self = Self::open(self.cluster, self.progress.source, self.selection).await?;
+        if stored.fence.is_none() {
+            seal::unseal(store, &names).await?;
+            return Err(Error::Fenced);
+        }
+        self.sealed = owned;
+        Ok(())
     }
 
     async fn change(&self, change: KeyspaceChange) -> Result<Catalog, Error<S::Error>> {
@@ -440,87 +524,6 @@ impl<'a, S: Handle> Replay<'a, S> {
             self.fence = Some(Fence { key, value });
         }
         self.progress = progress;
-        Ok(())
-    }
-}
-
-/// The writes of one file.
-struct Loader<'a, S> {
-    cluster: &'a Cluster<S>,
-    fence: Fence,
-    /// The ids in the cluster, by those in the file.
-    ids: BTreeMap<KeyspaceId, KeyspaceId>,
-    load: Load,
-    /// The keys in `load`, which can have each only once.
-    keys: BTreeSet<Key>,
-    /// The records of an eventual keyspace, which has no transactions.
-    round: Option<(KeyspaceId, Round)>,
-}
-
-impl<S: Handle> Loader<'_, S> {
-    async fn push(&mut self, step: Step) -> Result<(), Error<S::Error>> {
-        let (Step::Clear(source)
-        | Step::Delete(Key { keyspace: source, .. })
-        | Step::Record { keyspace: source, .. }) = &step;
-        let Some(keyspace) = self.ids.get(source).copied() else { return Ok(()) };
-        match step {
-            Step::Clear(_) => self.clear(keyspace).await?,
-            Step::Delete(key) => self.begin(Key { keyspace, ..key }, None).await?,
-            Step::Record { record, .. } if keyspace.is_eventual() => {
-                if self
-                    .round
-                    .as_ref()
-                    .is_some_and(|(id, round)| *id != keyspace || round.is_full(self.cluster.sizes))
-                {
-                    self.flush().await?;
-                }
-                self.round.get_or_insert_with(|| (keyspace, Round::default())).1.push(record);
-            }
-            Step::Record { record, is_first, .. } => {
-                let key = Key { keyspace, bytes: record.key };
-                if is_first {
-                    self.begin(key.clone(), record.expires.map(moment::millis)).await?;
-                }
-                if self.load.push(record.item) {
-                    self.flush().await?;
-                    self.keys.insert(key);
-                }
-            }
-        }
-        Ok(())
-    }
-
-    async fn begin(&mut self, key: Key, expires: Option<u64>) -> Result<(), Error<S::Error>> {
-        if self.load.is_full() || self.keys.contains(&key) {
-            self.flush().await?;
-        }
-        self.keys.insert(key.clone());
-        self.load.begin(key, expires);
-        Ok(())
-    }
-
-    async fn clear(&mut self, keyspace: KeyspaceId) -> Result<(), Error<S::Error>> {
-        self.flush().await?;
-        let mut rest: Option<KeyRange> = Some(KeyRange::from(..).within(keyspace));
-        while rest.is_some() {
-            let at: Timestamp = catalog::timestamp(&self.cluster.store).await?;
-            let rows = self.cluster.list(&mut rest, at, self.cluster.sizes.page_keys).await?;
-            for row in rows.unwrap_or_default() {
-                if keyspace != self.fence.key.keyspace || !is_local_state(&row.key.bytes) {
-                    self.begin(row.key, None).await?;
-                }
-            }
-        }
-        self.flush().await
-    }
-
-    async fn flush(&mut self) -> Result<(), Error<S::Error>> {
-        if let Some((keyspace, mut round)) = self.round.take() {
-            round.store(self.cluster, keyspace).await?;
-        }
-        if !std::mem::take(&mut self.keys).is_empty() {
-            self.load.store(&self.cluster.store, Some(&self.fence)).await?;
-        }
         Ok(())
     }
 }

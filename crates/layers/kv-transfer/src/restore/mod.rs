@@ -4,32 +4,38 @@
 //! size limit would refuse keys that were there before it. Indexes are built last, too, which is quicker than
 //! keeping them in step.
 
+mod resume;
 mod tables;
+mod target;
 
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use bytes::Bytes;
 use kv_router::Call;
 use kv_sql::keyspaces;
-use kv_task::{Handle, answer, catalog};
+use kv_task::{Handle, StoreError as _, answer, catalog};
 use kv_types::access::AccessChange;
 use kv_types::feed::Feed;
 use kv_types::id::{KeyspaceId, Timestamp};
 use kv_types::index::{Build, Shape};
-use kv_types::keyspace::{Catalog, DEFAULT_NAME, KeyspaceChange, SYSTEM_NAMES, Setting};
+use kv_types::keyspace::{Catalog, DEFAULT_NAME, KeyspaceChange};
 use kv_types::level::Level;
 use kv_types::op::{Key, KeyRange, Value, WriteOp};
+use kv_types::values::ErrorKind;
 use kv_types::{lease, planted, revision};
-
-use crate::Error;
-use crate::chain::Chain;
-use crate::cluster::Cluster;
-use crate::continuous::{ChangeReader, RestorePoint, Step};
-use crate::file::{Files, Header, SchemaItem, Space};
-use crate::leased::is_local_state;
-use crate::store::Round;
+pub use resume::check_resumable;
 use tables::Tables;
+use target::check_target;
+pub(crate) use target::{lifted, preparation, seal_empty};
+
+use crate::chain::Chain;
+use crate::clocks::time_ahead_of_cluster;
+use crate::cluster::Cluster;
+use crate::continuous::{RestorePoint, Step};
+use crate::file::{Files, Header, SchemaItem, Space};
+use crate::schedule::request_full_backup;
+use crate::store::{ImportOptions, Round};
+use crate::{Error, seal};
 
 pub(crate) fn refuse<T, E>(what: String, next: &str) -> Result<T, Error<E>> {
     Err(Error::Refused(what, Some(next.into())))
@@ -99,6 +105,8 @@ pub struct Restore<'a, S> {
     /// The keyspaces as they were checked.
     catalog: Catalog,
     tables: Tables,
+    /// True if it has closed the keyspaces to other clients.
+    is_sealed: bool,
 }
 
 impl<'a, S: Handle> Restore<'a, S> {
@@ -113,7 +121,7 @@ impl<'a, S: Handle> Restore<'a, S> {
             Self::check_header(cluster, (&chain.header, plan), resumes).await?;
         let store: &S = &cluster.store;
         let mut chain = chain.with_source_lag(plan.source_lag_ms);
-        let now_ms = catalog::timestamp(store).await?.millis();
+        let now_ms: u64 = ImportOptions::now(store, KeyspaceId::DEFAULT).await?.now_ms;
         let mut expired_count = 0;
         let mut needs_level: bool = !plan.named().is_empty();
         let (mut key_count, mut last): (u64, Option<Key>) = (0, None);
@@ -133,7 +141,16 @@ impl<'a, S: Handle> Restore<'a, S> {
             check_level(store, Level::VALUES, what).await?;
         }
         tables.check(store, &catalog).await?;
-        Ok(Self { key_count, expired_count, indexes, cluster, plan, catalog, tables })
+        Ok(Self {
+            key_count,
+            expired_count,
+            indexes,
+            cluster,
+            plan,
+            catalog,
+            tables,
+            is_sealed: false,
+        })
     }
 
     /// The checks that need no keys. They are enough for a standby, which has its keys already.
@@ -165,6 +182,7 @@ impl<'a, S: Handle> Restore<'a, S> {
             plan,
             catalog,
             tables: Tables::new(header, plan),
+            is_sealed: false,
         })
     }
 
@@ -175,22 +193,16 @@ impl<'a, S: Handle> Restore<'a, S> {
         point: &RestorePoint,
         on_record: impl Fn(),
     ) -> Result<(), Error<S::Error>> {
-        let mut chain: Chain = Chain::open(files, &point.base)?;
-        while let Some((key, record)) = chain.next_record()? {
-            self.tables.add(key.keyspace, &record);
-            on_record();
-        }
-        for file in &point.changes {
-            let mut reader: ChangeReader = file.open(files, point.header.cluster)?;
-            while let Some(step) = reader.next()? {
-                match step {
-                    Step::Clear(keyspace) => self.tables.remove(keyspace, None),
-                    Step::Delete(key) => self.tables.remove(key.keyspace, Some(&key.bytes)),
-                    Step::Record { keyspace, record, .. } => self.tables.add(keyspace, &record),
-                }
-                on_record();
+        self.tables = Tables::new(&point.header, self.plan);
+        let visit = |step: Step| {
+            match step {
+                Step::Clear(keyspace) => self.tables.remove(keyspace, None),
+                Step::Delete(key) => self.tables.remove(key.keyspace, Some(&key.bytes)),
+                Step::Record { keyspace, record, .. } => self.tables.add(keyspace, &record),
             }
-        }
+            on_record();
+        };
+        point.read(files, visit).map_err(|(_, flaw)| flaw)?;
         self.tables.check(&self.cluster.store, &self.catalog).await
     }
 
@@ -204,6 +216,29 @@ impl<'a, S: Handle> Restore<'a, S> {
         self.tables.definitions.clear();
     }
 
+    /// Closes the keyspaces to other clients until [`Restore::finish`]. Unless it `resumes`, they must still be empty.
+    pub async fn seal(&mut self, resumes: bool) -> Result<(), Error<S::Error>> {
+        let (store, spaces): (&S, Vec<&Space>) =
+            (&self.cluster.store, self.plan.spaces.values().collect());
+        self.is_sealed = seal::is_supported(store).await?;
+        if resumes {
+            seal::seal(
+                store,
+                &spaces.iter().map(|space| space.name.as_str()).collect::<Vec<&str>>(),
+            )
+            .await
+        } else {
+            seal_empty(self.cluster, &spaces).await
+        }
+    }
+
+    /// Opens the keyspaces to clients, and has the cluster's schedule back them up.
+    pub async fn finish(&self) -> Result<(), Error<S::Error>> {
+        request_full_backup(&self.cluster.store).await?;
+        let names: Vec<&str> = self.plan.spaces.values().map(|space| space.name.as_str()).collect();
+        seal::unseal(&self.cluster.store, &names).await
+    }
+
     /// Makes the keyspaces, and writes the keys of the backup that was checked.
     pub async fn write(
         &self,
@@ -213,14 +248,15 @@ impl<'a, S: Handle> Restore<'a, S> {
     ) -> Result<(), Error<S::Error>> {
         let Self { cluster, plan, .. } = *self;
         for space in plan.named() {
-            let change: KeyspaceChange = preparation(&self.catalog, space);
+            let change: KeyspaceChange = preparation(&self.catalog, space, self.is_sealed);
             if !keyspaces::change(&cluster.store, change).await? {
                 return Err(Error::NotFollowed);
             }
         }
         let catalog: Catalog = catalog::keyspaces(&cluster.store).await?.catalog;
         let mut chain = Chain::open(files, path)?.with_source_lag(plan.source_lag_ms);
-        let mut round = Round::default();
+        let now_ms: u64 = time_ahead_of_cluster(&cluster.store).await?.unwrap_or(0);
+        let mut round = Round::new(ImportOptions { now_ms, ..ImportOptions::default() });
         // The keyspace of the round, unless that is empty.
         let mut open: Option<&Space> = None;
         loop {
@@ -297,15 +333,33 @@ pub struct MissingIndex {
 
 impl MissingIndex {
     /// Makes the index, and returns when it is finished.
+    ///
+    /// A backup of a past moment has the indexes of a later one, which its keys may violate. Such an index is made
+    /// without uniqueness, so that the rest can be restored, and the result is a warning about that.
     pub async fn create<S: Handle>(
         &self,
         store: &S,
-        on_progress: impl FnMut(&Build),
-    ) -> Result<(), S::Error> {
+        mut on_progress: impl FnMut(&Build),
+    ) -> Result<Option<String>, S::Error> {
         let catalog: Catalog = catalog::keyspaces(store).await?.catalog;
         let shape: Shape = moved(&self.shape, id_of::<S>(&catalog, &self.keyspace)?);
-        kv_index::create(store, (&self.name, shape.into(), self.is_unique), on_progress).await?;
-        Ok(())
+        match kv_index::create(
+            store,
+            (&self.name, shape.clone().into(), self.is_unique),
+            &mut on_progress,
+        )
+        .await
+        {
+            Err(error) if error.kind() == Some(ErrorKind::Duplicate) => {
+                kv_index::create(store, (&self.name, shape.into(), false), on_progress).await?;
+                Ok(Some(format!(
+                    "index '{}' in keyspace '{}' is restored without uniqueness, because the keys of this backup \
+                     are older than that constraint: {error}",
+                    self.name, self.keyspace
+                )))
+            }
+            result => result.map(|_| None),
+        }
     }
 }
 
@@ -357,95 +411,4 @@ async fn check_level<S: Handle>(
         return Ok(());
     }
     refuse(format!("{what} require cluster format {needed}"), "Run 'kv cluster upgrade' first.")
-}
-
-pub(crate) async fn check_target<S: Handle>(
-    cluster: &Cluster<S>,
-    catalog: &Catalog,
-    space: &Space,
-    resumes: bool,
-) -> Result<(), Error<S::Error>> {
-    let Space { name, settings, .. } = space;
-    let other = "Restore into a new cluster, or use --into to restore into a new keyspace.";
-    if name == DEFAULT_NAME && settings.contains(&Setting::Siblings) {
-        return refuse("the default keyspace does not support siblings".into(), other);
-    } else if name != DEFAULT_NAME {
-        let Ok(found) = catalog.named(name) else {
-            let made = KeyspaceChange::Create(name.clone(), settings.clone()).check();
-            return made.map_err(|error| Error::Refused(error.to_string(), None));
-        };
-        if found.id.is_eventual() == kind(settings).is_empty()
-            || found.has_siblings() != settings.contains(&Setting::Siblings)
-        {
-            return refuse(
-                format!(
-                    "keyspace '{name}' is not the same kind of keyspace as the one in the backup"
-                ),
-                other,
-            );
-        }
-        let ttl = found.setting(Setting::DefaultTtlMs);
-        if ttl.is_some() && !settings.contains(&Setting::DefaultTtlMs(ttl)) {
-            return refuse(
-                format!("keyspace '{name}' has a default TTL that differs from the backup"),
-                other,
-            );
-        }
-    }
-    let mut rest: Option<KeyRange> = Some(KeyRange::from(..).within(id_of::<S>(catalog, name)?));
-    let at: Timestamp = catalog::timestamp(&cluster.store).await?;
-    let page_keys: u32 =
-        if SYSTEM_NAMES.contains(&name.as_str()) { cluster.sizes.page_keys } else { 1 };
-    while !resumes && let Some(rows) = cluster.list(&mut rest, at, page_keys).await? {
-        if rows.iter().any(|row| !can_stay(name, &row.key.bytes)) && !planted!(RestoreOverKeys) {
-            let next = format!("{other} After an interrupted restore, add --resume.");
-            return refuse(format!("keyspace '{name}' is not empty"), &next);
-        }
-    }
-    Ok(())
-}
-
-/// Returns whether a key is only bookkeeping of clients, which can be merged with that of a backup.
-fn can_stay(keyspace: &str, key: &Bytes) -> bool {
-    match keyspace {
-        // Tables are compared one by one.
-        "kv.system" => is_local_state(key) || keyspaces::defined_by(key).is_some(),
-        // Scripts are stored under their digests.
-        "redis.system" => key == "scripts",
-        "http.system" => true,
-        _ => false,
-    }
-}
-
-/// The absence of those settings that would be in the way.
-pub(crate) fn lifted(settings: &[Setting]) -> Vec<Setting> {
-    let lift = |setting: &Setting| match setting {
-        Setting::DefaultTtlMs(_) => Some(Setting::DefaultTtlMs(None)),
-        Setting::BytesMax(_) => Some(Setting::BytesMax(None)),
-        _ => None,
-    };
-    settings.iter().filter_map(lift).collect()
-}
-
-/// The settings that only a new keyspace can get.
-fn kind(settings: &[Setting]) -> Vec<Setting> {
-    settings
-        .iter()
-        .copied()
-        .filter(|it| matches!(it, Setting::Replicas(_) | Setting::Siblings))
-        .collect()
-}
-
-/// The change after which a keyspace exists, without the settings that would be in the way of its keys.
-pub(crate) fn preparation(
-    catalog: &Catalog,
-    Space { name, settings, .. }: &Space,
-) -> KeyspaceChange {
-    match catalog.named(name) {
-        Ok(_) => KeyspaceChange::Alter(name.clone(), lifted(settings)),
-        Err(_) if planted!(SettingsBeforeKeys) => {
-            KeyspaceChange::Create(name.clone(), settings.clone())
-        }
-        Err(_) => KeyspaceChange::Create(name.clone(), kind(settings)),
-    }
 }

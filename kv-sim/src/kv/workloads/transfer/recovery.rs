@@ -16,8 +16,8 @@ use kv_core::keyspace::KeyspaceChange;
 use kv_core::op::{Key, KeyRange, Value, WriteOp};
 use kv_task::{Handle as _, Store as _, race};
 use kv_transfer::{
-    Chain, ChangeFile, Cluster, Error, Plan, Replay, Restore, RestorePoint, Schedule, Scheduler,
-    Shelf, Undelete,
+    Archive, Chain, ChangeFile, Cluster, Error, Plan, Replay, Restore, RestorePoint, Schedule,
+    Scheduler, Shelf, Undelete,
 };
 use kv_watch::Leases;
 
@@ -85,6 +85,7 @@ impl Program {
             tool.store.clone().spawn(run_node(tool, bucket.clone(), rng))
         });
         let (mut checked, mut seen): (Timestamp, BTreeSet<PathBuf>) = Default::default();
+        let mut has_manual: bool = false;
         while self.store.next_operation(700_000_000, &mut self.rng).await {
             self.store.cancel_crash();
             bucket.state().failure_rate = [0, 0, 0, 0, 30_000, 1_000_000][self.rng.index(6)];
@@ -93,7 +94,21 @@ impl Program {
             {
                 _ = kv_watch::set_feed(&self.store, keyspace, None).await;
             }
-            let files: Files = bucket.state().files.clone();
+            // An operator keeps a copy of a backup under a name of their own.
+            let manual: PathBuf = directory().join("before-upgrade.kvb");
+            let first = bucket
+                .state()
+                .files
+                .iter()
+                .find(|(path, _)| path.extension().is_some_and(|it| it == "kvb"))
+                .map(|it| it.1.clone());
+            let is_kept: bool = !has_manual || bucket.state().files.contains_key(&manual);
+            self.expect(CHECK, is_kept, "a manual backup was pruned");
+            if let Some(content) = first.filter(|_| !has_manual) {
+                has_manual = bucket.state().files.insert(manual.clone(), content).is_none();
+            }
+            let mut files: Files = bucket.state().files.clone();
+            files.remove(&manual);
             let result = self.check_round(files, &mut checked, &mut seen).await;
             // A write of a tool that has died may still move the fence.
             if !matches!(result, Err(Error::Fenced)) {
@@ -135,15 +150,27 @@ impl Program {
             }
             *checked = *at;
         }
-        // Without one of its files, a restore must fail or still be right.
-        if !changes.is_empty() && self.rng.chance(500_000) {
-            files.remove(&changes[self.rng.index(changes.len())].path);
+        // With files missing or corrupt, a restore must fail, or still reach the point that was asked for.
+        let goal: Timestamp = points[self.rng.index(points.len())];
+        for _ in 0..self.rng.below(3) {
+            let path: PathBuf =
+                files.keys().nth(self.rng.index(files.len())).expect("there is one").clone();
+            let mut content: Vec<u8> = files[&path].to_vec();
+            let place: usize = self.rng.index(content.len());
+            content[place] ^= 1;
+            // Nothing may be left to tell of the goal if its own file is gone.
+            let is_removed: bool = self.rng.chance(500_000)
+                && changes.iter().any(|it| it.path == path && it.to != goal);
+            _ = if is_removed { files.remove(&path) } else { files.insert(path, content.into()) };
         }
-        let Ok(point) =
-            RestorePoint::find(&files, directory(), points[self.rng.index(points.len())])
-        else {
+        let Ok(point) = Archive::open(&files, directory())?.find_intact(&files, goal) else {
             return Ok(());
         };
+        self.expect(
+            CHECK,
+            point.header.at == goal,
+            "a restore has silently gone to an earlier point",
+        );
         let name: String = format!("restored.{}", self.store.now().as_nanos());
         let mut result = self.replay(&files, &point, (BUSY, &name), true).await;
         if result.is_ok() {

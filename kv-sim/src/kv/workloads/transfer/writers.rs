@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use kv_core::client::{Call, TxnOp};
 use kv_core::id::KeyspaceId;
-use kv_core::op::Key;
-use kv_core::txn::Age;
+use kv_core::op::{Key, Value, WriteOp};
+use kv_core::txn::{Age, TxnWrite};
 use kv_core::values::{
     End, Expiry, HashOp, KeyOp, Kind, Lifetime, ListOp, NewId, Number, Only, Op, SetOp, SortedOp,
     StreamOp, StringOp, When,
@@ -25,9 +25,29 @@ impl Program {
         let mut pause: u64 = 0;
         while self.store.next_operation(pause, &mut self.rng).await {
             self.store.clone().until_crash(self.transact(keyspace, name == BANK)).await;
+            if self.scenario.workload.kind == "recovery" && self.rng.chance(100_000) {
+                self.store.clone().until_crash(self.stray(&format!("{name}.standby"))).await;
+            }
             pause = self.rng.exponential(mean);
         }
         Ok(())
+    }
+
+    /// Writes to a standby, as a worker with the wrong address does. That must fail, or the standby differs.
+    async fn stray(&mut self, name: &str) -> Result {
+        // The comparison reads only the keys of the workload.
+        let bytes: Bytes = model::key(self.rng.below(self.reader.key_count));
+        let key = Key { keyspace: self.id_of(name).await?, bytes };
+        let value = Value::string("stray");
+        let call: Call = if self.rng.chance(500_000) {
+            Call::Write(WriteOp::Put { key, value })
+        } else {
+            let other =
+                TxnWrite { key: Key { bytes: "stray too".into(), ..key.clone() }, value: None };
+            let writes = vec![TxnWrite { key, value: Some(value) }, other];
+            Call::WriteBatch { age: Age(self.store.now().as_nanos()), writes }
+        };
+        self.store.call(call).await.map(drop)
     }
 
     async fn transact(&mut self, keyspace: KeyspaceId, is_bank: bool) -> Result {

@@ -132,6 +132,8 @@ fn of_setting(setting: &Setting) -> String {
         Setting::Replicas(value) => ("replication factor", value, ""),
         Setting::Write(value) => ("write quorum", value, ""),
         Setting::Read(value) => ("read quorum", value, ""),
+        Setting::Sealed(Some(_)) => return ", sealed for a restore".into(),
+        Setting::Sealed(None) => return ", unsealed".into(),
         Setting::Siblings => return ", with siblings".into(),
     };
     value.map_or_else(|| format!(", {name} unset"), |value| format!(", {name} {value}{unit}"))

@@ -89,6 +89,9 @@ fn is_part_of_backup(request: &ClientRequest) -> bool {
     {
         return !matches!(subject, Subject::Key { action, .. } if action.is_update());
     }
+    if let ClientRequest::Inspect { inspection, .. } = request {
+        return matches!(**inspection, Inspection::Elements(..));
+    }
     // The node rejects an update in `Run`.
     matches!(
         request,
@@ -144,9 +147,10 @@ impl Judge<'_> {
             }
             ClientRequest::Inspect { inspection, .. } => match &**inspection {
                 Inspection::RandomFields { key, .. } => self.key(Right::Read, key),
-                Inspection::KeyCount(_) | Inspection::KeyAt(..) | Inspection::StringCount(_) => {
-                    self.range(&inspection.keys())
-                }
+                Inspection::KeyCount(_)
+                | Inspection::KeyAt(..)
+                | Inspection::StringCount(_)
+                | Inspection::Elements(..) => self.range(&inspection.keys()),
             },
             ClientRequest::Run { key, .. } if self.is_of_scripts(key) => self.admitted(),
             // The node refuses an update in it.

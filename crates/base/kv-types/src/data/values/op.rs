@@ -370,9 +370,9 @@ impl Script {
 
     /// Returns whether it adds nothing to a stream but the state of consumer groups.
     pub(crate) fn only_tracks_consumers(&self) -> bool {
+        planted!(StreamEntriesExempt, return true);
         self.steps.iter().all(|(_, op)| {
             let Op::Stream(StreamOp::Edit(cells)) = op else { return op.needs_no_room() };
-            planted!(StreamEntriesExempt, return true);
             cells.iter().all(|(name, cell)| cell.is_none() || !name.starts_with(StreamOp::ENTRY))
         })
     }

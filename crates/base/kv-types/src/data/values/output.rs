@@ -187,10 +187,12 @@ pub enum ErrorKind {
     NoLease,
     /// The token is not that of the lock's holder.
     NotHolder,
+    /// The keyspace is being restored, or belongs to a standby.
+    ReadOnly,
 }
 
 impl ErrorKind {
-    const ALL: [Self; 22] = [
+    const ALL: [Self; 23] = [
         Self::WrongType,
         Self::NotAnInteger,
         Self::NotANumber,
@@ -213,6 +215,7 @@ impl ErrorKind {
         Self::CursorTooOld,
         Self::NoLease,
         Self::NotHolder,
+        Self::ReadOnly,
     ];
 
     /// The reason with this code of a refusal.

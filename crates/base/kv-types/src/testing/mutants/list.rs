@@ -777,6 +777,14 @@ declare_mutants! {
     /// A restore does not advance cluster time past the source's.
     RestoreDoesNotAdvance = "restore-does-not-advance",
 
+    // Restores and retention of backups.
+    /// A transaction of another client commits in a keyspace that is being restored.
+    SealIgnoresTransactions = "seal-ignores-transactions",
+    /// A restore whose files are missing or corrupt silently goes to an earlier restore point.
+    OlderPointRestored = "older-point-restored",
+    /// Retention counts and deletes manual backups.
+    ManualBackupPruned = "manual-backup-pruned",
+
     // Attachments, default TTLs, quotas and tables.
     /// An update of a string detaches it from its sticky lease.
     UpdateDropsAttachment = "update-drops-attachment",

@@ -1,0 +1,116 @@
+//! The steps of a file, as writes under a fence.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use kv_task::{Handle, catalog};
+use kv_types::id::{KeyspaceId, Timestamp};
+use kv_types::op::{Key, KeyRange};
+
+use super::Step;
+use crate::clocks::time_ahead_of_cluster;
+use crate::cluster::Cluster;
+use crate::leased::is_local_state;
+use crate::load::{Fence, Load};
+use crate::store::Round;
+use crate::{Error, moment};
+
+/// The writes of one file.
+pub(super) struct Loader<'a, S> {
+    cluster: &'a Cluster<S>,
+    fence: Fence,
+    /// The ids in the cluster, by those in the file.
+    ids: BTreeMap<KeyspaceId, KeyspaceId>,
+    load: Load,
+    /// The keys in `load`, which can have each only once.
+    keys: BTreeSet<Key>,
+    /// The records of an eventual keyspace, which has no transactions.
+    round: Option<(KeyspaceId, Round)>,
+    /// The time by which records have expired, if the cluster would not notice that itself.
+    now_ms: Option<u64>,
+}
+
+impl<'a, S: Handle> Loader<'a, S> {
+    pub(super) async fn new(
+        cluster: &'a Cluster<S>,
+        fence: Fence,
+        ids: BTreeMap<KeyspaceId, KeyspaceId>,
+    ) -> Result<Self, S::Error> {
+        let now_ms: Option<u64> = time_ahead_of_cluster(&cluster.store).await?;
+        Ok(Self {
+            cluster,
+            fence,
+            ids,
+            load: Load::default(),
+            keys: BTreeSet::new(),
+            round: None,
+            now_ms,
+        })
+    }
+
+    pub(super) async fn push(&mut self, step: Step) -> Result<(), Error<S::Error>> {
+        let (Step::Clear(source)
+        | Step::Delete(Key { keyspace: source, .. })
+        | Step::Record { keyspace: source, .. }) = &step;
+        let Some(keyspace) = self.ids.get(source).copied() else { return Ok(()) };
+        match step {
+            Step::Clear(_) => self.clear(keyspace).await?,
+            Step::Delete(key) => self.begin(Key { keyspace, ..key }, None).await?,
+            Step::Record { record, .. } if keyspace.is_eventual() => {
+                if self
+                    .round
+                    .as_ref()
+                    .is_some_and(|(id, round)| *id != keyspace || round.is_full(self.cluster.sizes))
+                {
+                    self.flush().await?;
+                }
+                self.round.get_or_insert_with(|| (keyspace, Round::default())).1.push(record);
+            }
+            Step::Record { record, is_first, .. } => {
+                let has_expired: bool = self.now_ms.is_some_and(|now| record.has_expired(now));
+                let key = Key { keyspace, bytes: record.key };
+                if is_first {
+                    self.begin(key.clone(), record.expires.map(moment::millis)).await?;
+                }
+                if !has_expired && self.load.push(record.item) {
+                    self.flush().await?;
+                    self.keys.insert(key);
+                }
+            }
+        }
+        Ok(())
+    }
+
+    async fn begin(&mut self, key: Key, expires: Option<u64>) -> Result<(), Error<S::Error>> {
+        if self.load.is_full() || self.keys.contains(&key) {
+            self.flush().await?;
+        }
+        self.keys.insert(key.clone());
+        self.load.begin(key, expires);
+        Ok(())
+    }
+
+    pub(super) async fn clear(&mut self, keyspace: KeyspaceId) -> Result<(), Error<S::Error>> {
+        self.flush().await?;
+        let mut rest: Option<KeyRange> = Some(KeyRange::from(..).within(keyspace));
+        while rest.is_some() {
+            let at: Timestamp = catalog::timestamp(&self.cluster.store).await?;
+            let rows = self.cluster.list(&mut rest, at, self.cluster.sizes.page_keys).await?;
+            for row in rows.unwrap_or_default() {
+                if keyspace != self.fence.key.keyspace || !is_local_state(&row.key.bytes) {
+                    self.begin(row.key, None).await?;
+                }
+            }
+        }
+        self.flush().await
+    }
+
+    pub(super) async fn flush(&mut self) -> Result<(), Error<S::Error>> {
+        if let Some((keyspace, mut round)) = self.round.take() {
+            round.store(self.cluster, keyspace).await?;
+        }
+        if !std::mem::take(&mut self.keys).is_empty() {
+            self.load.store(&self.cluster.store, Some(&self.fence)).await?;
+        }
+        Ok(())
+    }
+}

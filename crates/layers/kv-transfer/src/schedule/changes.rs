@@ -1,0 +1,153 @@
+//! Change files: where the next one starts, and what it must contain.
+
+use kv_task::Handle;
+use kv_task::catalog::{self, Hold};
+use kv_types::id::Timestamp;
+use kv_types::time::Instant;
+
+use super::record::{Record, Series};
+use super::{Job, RETRY_MAX, Scheduler};
+use crate::Error;
+use crate::continuous::{ChangeFile, capture, enable_feeds};
+use crate::file::{Entry, Flaw, Header, Tally, Upload, Writer};
+use crate::take::describe;
+
+/// A smaller lag of cluster time is ordinary clock skew, and is not recorded.
+const LAG_MS_MIN: u64 = 500;
+/// An idle period gets a file that spans all of it after every so many empty files, and at its end if it had a few.
+const SPAN_FILES: u32 = 60;
+const SPAN_FILES_MIN: u32 = 3;
+
+/// The last file of a runner.
+struct Position {
+    header: Header,
+    lag_ms: u64,
+    /// True if it may show another history than the cluster's, so that the next file must replace all keys.
+    is_foreign: bool,
+    /// The start of the empty files that end with it, and their number.
+    idle: Option<(Timestamp, u32)>,
+}
+
+impl<S: Handle> Scheduler<S> {
+    /// The loop that writes change files.
+    pub async fn run_change_files(&self) {
+        let Some(interval) = self.schedule.continuous else { return };
+        // After a failure or another runner, only the listing can be trusted.
+        let mut last: Option<(Timestamp, Position)> = None;
+        loop {
+            self.wait_while(None, RETRY_MAX).await;
+            let Some(token) = self.state().token else { continue };
+            let began: Instant = self.cluster.store.now();
+            let previous: Option<Position> =
+                last.take().filter(|(of, _)| *of == token).map(|it| it.1);
+            let result = self.save_changes(previous).await.map(|position| {
+                last = position.map(|position| (token, position));
+                (began + interval).saturating_since(self.cluster.store.now())
+            });
+            self.wait_while(Some(token), self.note(Job::Changes, result).min(interval)).await;
+        }
+    }
+
+    /// The moment that the next change file must start from; none before the first full backup.
+    async fn resume_point(&self) -> Result<Option<Position>, Error<S::Error>> {
+        let (id, shelf) = self.shelf().await?;
+        let Some((_, base)) = shelf.backups.last() else { return Ok(None) };
+        let list =
+            |after: Timestamp| ChangeFile::list(&*self.storage, &self.schedule.directory, after);
+        let mut listed: Vec<ChangeFile> = list(base.at)?;
+        let run: Vec<ChangeFile> = ChangeFile::reachable(&listed, base.at);
+        if run.len() < 2 {
+            listed = list(Timestamp(0))?;
+        }
+        // A standby needs the files to connect even where a full backup is newer than the last of them.
+        let before: Option<&ChangeFile> = listed.iter().rfind(|file| file.to <= base.at);
+        // The previous runner may have died before it had verified its last file.
+        let mut candidates = before.into_iter().chain(&run).rev().take(2);
+        let found: Option<Header> =
+            candidates.find_map(|file| file.verify(&*self.storage, id).ok());
+        let header: Header = found.unwrap_or_else(|| base.clone());
+        // A restore or a standby can come to the next file from any of these.
+        let points =
+            listed.iter().map(|file| file.to).chain(shelf.backups.iter().map(|(_, it)| it.at));
+        let points: Vec<Timestamp> = points.filter(|at| *at >= header.at).collect();
+        let full: Record = Record::read(&self.cluster, Series::Full).await?;
+        let changes: Record = Record::read(&self.cluster, Series::Changes).await?;
+        let is_foreign: bool =
+            points.iter().any(|at| !full.contains(*at) && !changes.contains(*at));
+        self.check_time_is_after(points.into_iter().max().unwrap_or_default()).await?;
+        if !is_foreign {
+            self.reach(header.wall_ms());
+        }
+        Ok(Some(Position { header, lag_ms: 0, is_foreign, idle: None }))
+    }
+
+    async fn save_changes(
+        &self,
+        previous: Option<Position>,
+    ) -> Result<Option<Position>, Error<S::Error>> {
+        if let Some(previous) = previous {
+            return self.save_changes_since(&previous).await.map(Some);
+        }
+        let Some(previous) = self.resume_point().await? else { return Ok(None) };
+        // A hold costs log entries on every shard, so only a file that may have much to catch up on takes one.
+        let hold: Option<Hold<S>> = Hold::begin(&self.cluster.store).await.ok();
+        let result = self.save_changes_since(&previous).await;
+        if let Some(hold) = hold {
+            hold.release().await;
+        }
+        result.map(Some)
+    }
+
+    async fn save_changes_since(&self, previous: &Position) -> Result<Position, Error<S::Error>> {
+        enable_feeds(&self.cluster.store).await?;
+        let time = catalog::time(&self.cluster.store).await?;
+        // This node's own clock may be the one that is wrong.
+        let clock_ms: u64 = if time.is_agreed {
+            time.wall_ms
+        } else {
+            crate::moment::millis((self.schedule.clock)())
+        };
+        let from: Timestamp = previous.header.at;
+        let header =
+            Header { base: Some(from), ..describe(&self.cluster, previous.header.cluster).await? };
+        let lag_ms: u64 = Some(clock_ms.saturating_sub(header.at.millis()))
+            .filter(|it| *it > LAG_MS_MIN)
+            .unwrap_or(0);
+        let file = ChangeFile::new(&self.schedule.directory, from, header.at, lag_ms);
+        let mut upload: Box<dyn Upload> = self.storage.create(&file.path).map_err(Error::Output)?;
+        let has_changes: bool =
+            capture(&self.cluster, [&previous.header, &header], previous.is_foreign, &mut upload)
+                .await?;
+        let verified: Option<Timestamp> = (!previous.is_foreign).then_some(from);
+        let record = Record { verified, pending: Some(header.at), ..Record::default() };
+        record.write(&self.cluster, Series::Changes).await?;
+        self.publish(upload, &file.path, |files| file.verify(files, header.cluster).map(drop))?;
+        self.reach(header.at.millis() + lag_ms);
+
+        let (idle_since, idle_count) = previous.idle.unwrap_or((from, 0));
+        let idle: Option<(Timestamp, u32)> = (!has_changes).then_some((idle_since, idle_count + 1));
+        let position = Position { header, lag_ms, is_foreign: false, idle };
+        // The single files are all there, so a restore works without this one.
+        if has_changes && idle_count % SPAN_FILES >= SPAN_FILES_MIN {
+            _ = self.span(idle_since, previous);
+        } else if !has_changes && (idle_count + 1) % SPAN_FILES == 0 {
+            _ = self.span(idle_since, &position);
+        }
+        Ok(position)
+    }
+
+    /// Writes one empty file over an idle period, which a restore takes instead of thousands. The single ones are
+    /// still needed: by each, a standby learns that the source has no further changes.
+    fn span(&self, from: Timestamp, end: &Position) -> Result<(), Flaw> {
+        let header = Header { base: Some(from), ..end.header.clone() };
+        let file = ChangeFile::new(&self.schedule.directory, from, header.at, end.lag_ms);
+        let write = || {
+            let mut upload: Box<dyn Upload> = self.storage.create(&file.path)?;
+            let mut writer =
+                Writer::of_changes(&mut upload, &header, self.cluster.sizes.block_bytes)?;
+            writer.push(Entry::End(Tally::default())).map(|()| upload)
+        };
+        let upload: Box<dyn Upload> = write().map_err(|error| Flaw::of(&file.path, error))?;
+        self.publish(upload, &file.path, |files| file.verify(files, header.cluster).map(drop))
+    }
+}
