@@ -278,7 +278,7 @@ fn the_stored_forms_stay() {
         [b"\x02\x01\x03\0\0\x01\x01m\x08", score, b"\0\x01\x09", score, b"m\0\0\0"].concat();
     assert_eq!(stored(&[Op::Sorted(SortedOp::Increment("m".into(), Number(1.0)))]), sorted);
     assert_eq!(unknown_value(&sorted), None);
-    for later in [&[2, 7, 1, 0][..], &[2, 1, 6, 0], &[3]] {
+    for later in [&[2, 9, 1, 0][..], &[2, 1, 6, 0], &[3]] {
         assert!(unknown_value(later).is_some(), "{later:?} is of a later release, and no damage");
     }
 }

@@ -31,7 +31,8 @@ pub(super) fn check(
     for pair in lines.chunks(2) {
         let kept = bytes(pair[1]);
         let (content, encoded) = convert(&kept);
-        assert_eq!(content, pair[0]);
+        // A field of records that is newer than these files, and is not sent.
+        assert_eq!(content.replace(", attachment: None", ""), pair[0]);
         assert_eq!(encoded, kept, "{content}");
     }
     lines.len() / 2

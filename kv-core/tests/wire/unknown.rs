@@ -97,7 +97,7 @@ fn unknown_variants_are_told_from_other_mistakes() {
         let error = codec::decode::<ClientRequest>(bytes).expect_err("no request");
         error.is_unknown_variant()
     };
-    assert!(is_unknown(&[NEW]) && is_unknown(&[31]));
+    assert!(is_unknown(&[NEW]) && is_unknown(&[32]));
     assert!(!is_unknown(&[]) && !is_unknown(&[1]) && !is_unknown(&[0, 0]));
     assert!(codec::decode::<PeerFrame>(&[7]).is_err_and(|error| !error.is_unknown_variant()));
 }

@@ -117,7 +117,10 @@ fn the_metrics_are_those_of_the_manual_and_no_label_grows() {
     let cluster = Cluster::builder(3).frontends().start();
     let admin = format!("127.0.0.1:{}", cluster.ports(0).admin);
     let idle = get(&admin, "/metrics").unwrap();
-    assert_eq!(rows(&idle), documented(&["kv_", "process_"]));
+    // Some are only on the meta leader.
+    let scrape = |at| get(&format!("127.0.0.1:{}", cluster.ports(at).admin), "/metrics").unwrap();
+    let all: BTreeSet<String> = (0..3).flat_map(|at| rows(&scrape(at))).collect();
+    assert_eq!(all, documented(&["kv_", "process_"]));
     for number in 0..50 {
         let client = cluster.client().on_behalf_of(&format!("user-{number}"));
         client.get(format!("key-{number}")).unwrap();

@@ -151,7 +151,7 @@ fn failures_are_explained_and_leave_no_backup() {
         ("s3://missing/kv", None, "bucket does not exist"),
         (&format!("s3://id:{SECRET}@backups/kv"), None, "must have the form"),
     ] {
-        let mut backup = remote(&format!("backup {url}"));
+        let mut backup = remote(&format!("backup {url}")).env("KV_S3_RETRY_SECONDS", "1");
         if let Some((name, value)) = setting {
             backup = backup.env(name, value);
         }

@@ -1,6 +1,9 @@
 //! The loss of a zone, the loss of a whole cluster, and a wrong delete, with real processes.
 
 mod bucket;
+mod history;
+mod restores;
+mod s3_faults;
 mod standby;
 mod undelete;
 mod zones;

@@ -16,6 +16,40 @@ fn an_expired_record_leaves_the_live_key_alone() {
     cluster.kv("import - --format jsonl").input(records).succeeds().says("expired");
     cluster.kv("hash fields h").succeeds().prints("a\t1\nb\t2\n");
     cluster.check_values(&[("s", Some("live"))]);
+    let list = r#"{"key":"l","type":"list","field":0,"value":"old","expires":"2020-01-01T00:00:00Z"}
+{"key":"l","type":"list","field":1,"value":"old"}"#;
+    cluster.kv("import - --format jsonl").input(list).exits(2).says("only some elements");
+}
+
+#[test]
+fn skipping_the_default_ttl_keeps_the_ttl_of_a_collection() {
+    let cluster = start();
+    cluster.kv("keyspace create cache --default-ttl 1000s").succeeds();
+    let kv = |line: &str| cluster.kv(&format!("--keyspace cache {line}"));
+    kv("").input("sets add old m\nexpire old 500s\n").succeeds();
+    let records = r#"{"key":"old","type":"set","value":"n"}
+{"key":"new","type":"set","value":"n"}"#;
+    kv("import - --format jsonl --no-default-ttl").input(records).succeeds();
+    let exported: String = kv("export - --format jsonl").succeeds().stdout;
+    for line in exported.lines() {
+        assert_eq!(line.contains("expires"), line.contains("\"old\""), "{exported}");
+    }
+    assert_eq!(exported.lines().count(), 3, "{exported}");
+}
+
+#[test]
+fn a_row_that_could_be_the_header_stops_the_import() {
+    let cluster = start();
+    let import = |options: &str, content: &str| {
+        cluster.kv("import - --format csv").line(options).input(content)
+    };
+    import("--table t", "name,,type\nann,x,id\nbob,y,z\n").exits(2).says("--key");
+    import("--table t", "name;type;\nann;id;x\nbob;y;z\n").exits(2).says("--key");
+    import("--table t", "a1,Ann,ID\na2,Bob,CA\n").exits(2).says("--key");
+    import("--table t", "1,Ann,ID\n2,Bob,CA\n").exits(2).says("--key");
+    import("", "name,kind\nx,y\nkey,value\nc,d\n").exits(2).says("look like rows");
+    import("", "Author,Ann\nDate,today\n\nkey,value\nc,d\n").succeeds();
+    import("--table t", "Report,,Page 1\nid,name,state\n1,Ann,ID\n").succeeds();
 }
 
 #[test]
@@ -60,7 +94,10 @@ fn conditions_and_listings_know_all_types() {
         scanned.all()
     );
     let api = crate::http::api::Api::at(cluster.ports(0).http);
-    let plan = serde_json::json!({ "if": [{ "key": "k/hash", "exists": true }], "then": [{ "put": { "key": "right", "value": "1" } }] });
+    let plan = serde_json::json!({
+        "if": [{ "key": "k/hash", "exists": true }],
+        "then": [{ "put": { "key": "right", "value": "1" } }],
+    });
     api.post("/v1/txn", &plan).ok();
     cluster.check_values(&[("wrong", None), ("right", Some("1"))]);
 }

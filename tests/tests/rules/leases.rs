@@ -93,7 +93,8 @@ fn a_job_stops_when_the_keyspace_of_its_lock_is_dropped() {
 #[test]
 fn a_daemon_of_a_job_is_stopped_on_request() {
     let cluster = start();
-    let job: &str = "setsid sh -c 'echo $$ >pid; exec sleep 600' >/dev/null 2>&1 & until [ -s pid ]; do sleep .05; done";
+    let job: &str = "setsid sh -c 'echo $$ >pid; exec sleep 600' >/dev/null 2>&1 & \
+                     until [ -s pid ]; do sleep .05; done";
     cluster.kv("lock nightly --kill-descendants -- sh -c").arg(job).succeeds();
     // In a container, nobody may be there to collect it.
     cluster.shell("! grep -qs '^State:.[^Z]' /proc/$(cat pid)/status").succeeds();

@@ -173,6 +173,16 @@ impl<'a> Cell<'a> {
         (kv_tests::redis::words(replies.last().unwrap()) == ["OK"], format!("{replies:?}"))
     }
 
+    fn set_default_ttl(&self) {
+        self.run(&format!("keyspace alter db{} --default-ttl {DEFAULT_TTL}s", self.database));
+        // A restore needs a keyspace with the settings of the backup.
+        if self.path == Path::Restore {
+            self.run(&format!("undelete --prefix {KEY} --at {} --yes", self.past));
+            self.cluster.kv("backup backups").succeeds();
+            self.run(&format!("delete {KEY}"));
+        }
+    }
+
     #[track_caller]
     fn is_accepted(&self) {
         let (is_accepted, said) = self.write();
@@ -218,7 +228,7 @@ fn a_ttl_wins_over_the_default_on_every_path() {
         true,
         |path| !matches!(path, Path::Sql | Path::Table),
         |cell| {
-            cell.run(&format!("keyspace alter db{} --default-ttl {DEFAULT_TTL}s", cell.database));
+            cell.set_default_ttl();
             cell.is_accepted();
             assert_eq!(cell.ttl_seconds(), Some(TTL), "{:?}", cell.path);
         },
@@ -231,7 +241,7 @@ fn the_default_ttl_applies_to_new_keys_on_every_path() {
         false,
         |_| true,
         |cell| {
-            cell.run(&format!("keyspace alter db{} --default-ttl {DEFAULT_TTL}s", cell.database));
+            cell.set_default_ttl();
             cell.is_accepted();
             let expected: u64 = if cell.path.recovers() { u64::MAX } else { DEFAULT_TTL };
             assert_eq!(cell.ttl_seconds(), Some(expected), "{:?}", cell.path);

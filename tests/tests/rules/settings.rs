@@ -86,14 +86,15 @@ fn an_http_watch_delivers_a_commit_that_is_larger_than_its_budget() {
     assert_eq!(pipeline(&mut cluster.redis(0), &lines), "0 0 0 0 0 0 0");
     cluster.client().put("b/later", "1").unwrap();
     let request: String = format!("GET /v1/watch?prefix=b/&after={}", before.0);
-    let stream = http::send(("127.0.0.1", cluster.ports(0).http), &request, "", b"").unwrap();
-    stream.set_read_timeout(Some(wait::PATIENCE)).unwrap();
-    let data = BufReader::new(stream)
-        .lines()
-        .map(Result::unwrap)
-        .filter(|line| line.contains("\"changes\""));
-    let events: Vec<serde_json::Value> =
-        data.take(2).map(|line| line["data: ".len()..].parse().unwrap()).collect();
+    // A node whose store is slow ends its watches, and clients then come back.
+    let events: Vec<serde_json::Value> = wait::until("both events arrive", || {
+        let stream = http::send(("127.0.0.1", cluster.ports(0).http), &request, "", b"").unwrap();
+        stream.set_read_timeout(Some(wait::PATIENCE)).unwrap();
+        let lines = BufReader::new(stream).lines().map(Result::unwrap);
+        let data = lines.filter(|line| line.contains("\"changes\"")).take(2);
+        let events: Vec<_> = data.map_while(|line| line["data: ".len()..].parse().ok()).collect();
+        (events.len() == 2).then_some(events)
+    });
     let counts: Vec<usize> =
         events.iter().map(|event| event["changes"].as_array().unwrap().len()).collect();
     assert_eq!(counts, [7, 1]);

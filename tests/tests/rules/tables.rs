@@ -84,7 +84,7 @@ fn decimals_and_mixed_time_formats_are_announced() {
     sql(&cluster, "CREATE TABLE t (id INTEGER PRIMARY KEY, price DECIMAL(20,2), at TIMESTAMP)")
         .succeeds()
         .says("rounds");
-    sql(&cluster, "INSERT INTO t VALUES (1, 1, now_iso('now', '-1 second'))").succeeds();
+    sql(&cluster, "INSERT INTO t VALUES (1, 1, now_iso('-1 second'))").succeeds();
     sql(&cluster, "SELECT id FROM t WHERE at < now()").succeeds().says("use now_iso()");
     sql(&cluster, "SELECT '2020-01-01T00:00:01Z' < now()").succeeds().says("use now_iso()");
     let right = sql(&cluster, "SELECT id FROM t WHERE at < now_iso()").succeeds().prints("id\n1\n");

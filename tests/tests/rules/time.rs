@@ -12,19 +12,28 @@ use super::sql;
 
 const LARGE_BYTES: usize = 200_000;
 
-/// Starts all nodes with clocks that are `offset` from the real one.
-fn start_at(cluster: &mut Cluster, offset: &str, command: impl Fn(Command) -> Command) {
+/// Starts a node with a clock that is `offset` from the real one.
+fn start_one(cluster: &mut Cluster, at: usize, offset: &str, mut command: Command) {
     let library =
         Run::new(Command::new("faketime")).line("-m -f +0 printenv LD_PRELOAD").succeeds().stdout;
+    command
+        .env("LD_PRELOAD", library.trim())
+        .env("FAKETIME", offset)
+        .env("FAKETIME_DONT_FAKE_MONOTONIC", "1");
+    cluster.start_with(at, command);
+}
+
+/// The same for all nodes.
+fn start_at(cluster: &mut Cluster, offset: &str, command: impl Fn(Command) -> Command) {
     for at in 0..cluster.size() {
-        let mut command: Command = command(cluster.command(at));
-        command
-            .env("LD_PRELOAD", library.trim())
-            .env("FAKETIME", offset)
-            .env("FAKETIME_DONT_FAKE_MONOTONIC", "1");
-        cluster.start_with(at, command);
+        start_one(cluster, at, offset, command(cluster.command(at)));
     }
     cluster.wait_until_ready();
+}
+
+fn seconds_left(cluster: &Cluster, key: &str) -> u64 {
+    let answer = cluster.kv(&format!("ttl {key} --output json")).succeeds().json();
+    answer["result"].as_u64().unwrap() / 1_000
 }
 
 fn restart_all(cluster: &mut Cluster) {
@@ -46,9 +55,8 @@ fn check_new_ttl_survives_a_restore(cluster: &Cluster) {
     cluster.kv("backup manual").succeeds();
     let target = Cluster::start(1);
     target.kv("restore").arg(cluster.path("manual")).succeeds();
-    let left_ms: u64 =
-        target.kv("ttl session --output json").succeeds().json()["result"].as_u64().unwrap();
-    assert!((500_000..=640_000).contains(&left_ms), "{left_ms}");
+    let left: u64 = seconds_left(&target, "session");
+    assert!((500..=640).contains(&left), "{left}");
 }
 
 #[test]
@@ -136,6 +144,17 @@ fn an_outage_beyond_the_limit_is_reported_and_left_to_the_operator() {
     });
     wait::until("the log says so", || cluster.node(0).log().find("kv cluster time --step"));
     check_new_ttl_survives_a_restore(&cluster);
+    let yesterday = humantime::format_rfc3339(SystemTime::now() - Duration::from_secs(86_400));
+    let record = format!(r#"{{"key":"login","value":"old","expires":"{yesterday}"}}"#);
+    cluster.kv("import - --format jsonl").input(record).succeeds().says("expired");
+    let source = Cluster::start(1);
+    source.kv("").input("put brief 1 --ttl 3s\nput long 1 --ttl 1h\n").succeeds();
+    source.kv("backup b.kvb").succeeds();
+    wait::until("it has expired", || source.client().get("brief").unwrap().is_none().then_some(()));
+    let restore = cluster.kv("restore --only default --into copy").arg(source.path("b.kvb"));
+    restore.succeeds().says("expire late");
+    cluster.kv("--keyspace copy count").succeeds().prints("1\n");
+    cluster.check_values(&[("login", Some("1"))]);
 
     cluster.kv("cluster time --step --yes").succeeds();
     assert!(lag_of_a_write(&cluster) <= 5);
@@ -178,4 +197,49 @@ fn a_lagging_cluster_of_the_fourth_release_upgrades_without_losing_a_key() {
     cluster.kv(&format!("lease show {lease}")).succeeds().says("leased");
     cluster.kv(&format!("lease revoke {lease}")).succeeds();
     cluster.check_values(&[("leased", None)]);
+}
+
+#[test]
+#[ignore = "needs faketime"]
+fn one_wrong_clock_changes_no_time_even_while_another_node_is_down() {
+    let mut cluster = Cluster::builder(3).frontends().options(&["--shards", "4"]).prepare();
+    start_at(&mut cluster, "+0", |command| command);
+    let keys: Vec<String> = (0..12).map(|number| format!("k{number}")).collect();
+    cluster.kv("put before 1").succeeds();
+    (0..3).for_each(|at| cluster.kill(at));
+    let command: Command = cluster.command(0);
+    start_one(&mut cluster, 0, "+3d", command);
+    cluster.restart(1);
+    for key in &keys {
+        let put = || cluster.kv(&format!("put {key} 1 --ttl 1h")).output();
+        wait::until("the put succeeds", || put().status.success().then_some(()));
+    }
+    let seconds: u64 = cluster.redis(0).ask(&["TIME"])[0].parse().unwrap();
+    assert!(seconds.abs_diff(UNIX_EPOCH.elapsed().unwrap().as_secs()) < 60);
+    cluster.restart(2);
+    cluster.wait_until_ready();
+    for key in &keys {
+        let left: u64 = seconds_left(&cluster, key);
+        assert!((3_400..=3_610).contains(&left), "{key}: {left}");
+    }
+}
+
+#[test]
+#[ignore = "needs faketime"]
+fn backups_that_are_dated_in_the_future_still_age() {
+    let backups = tempfile::tempdir().unwrap();
+    let options = ["--backup-to", backups.path().to_str().unwrap(), "--shards", "2"];
+    let mut cluster = Cluster::builder(1).options(&options).prepare();
+    let newest_ms = |cluster: &Cluster| {
+        wait::until("a backup is known", || {
+            let status = Printed::from(&cluster.kv("cluster status --output json").output());
+            status.stdout.parse::<serde_json::Value>().ok()?["backups"]["newest_ms"].as_u64()
+        })
+    };
+    start_at(&mut cluster, "+3d", |command| command);
+    newest_ms(&cluster);
+    restart_all(&mut cluster);
+    assert!(u128::from(newest_ms(&cluster)) <= UNIX_EPOCH.elapsed().unwrap().as_millis());
+    let target = Cluster::start(1);
+    target.kv("restore --at 3s").arg(backups.path()).exits(2).says("in the future");
 }

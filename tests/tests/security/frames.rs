@@ -94,6 +94,7 @@ pub(super) fn all(name: &'static str) -> Vec<(&'static str, Request)> {
         ("reads", Request::Read { shard, epoch, key: key() }),
         ("reads", Request::ReadMany { keys: vec![key()], time: ReadTime::Newest }),
         ("reads", inspect(Inspection::RandomFields { key: key(), count: 1, seed: 0 })),
+        ("scans", inspect(Inspection::Elements(KeyspaceId::DEFAULT, vec![(key().bytes, look())]))),
         ("reads", Request::ReadAt { shard, epoch, at, key: key() }),
         (
             "reads",

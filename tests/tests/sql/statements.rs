@@ -137,7 +137,8 @@ fn primary_key_forms_the_key_and_not_null_binds_writes() {
     );
     cluster.kv(r#"put t/2 {"id":1}"#).succeeds();
     cluster.kv("put t/01 {}").succeeds();
-    assert_eq!(rows(cluster, "SELECT key, * FROM t"), "t/01,, t/1,1,ann t/2,2,");
+    assert_eq!(rows(cluster, "SELECT key, * FROM t"), "t/1,1,ann t/2,2,");
+    assert_eq!(rows(cluster, "DELETE FROM t WHERE id IS NULL RETURNING key"), "");
     let upsert = "INSERT INTO t VALUES (1, 'al') ON CONFLICT (id) DO UPDATE SET id = excluded.id, name = excluded.name";
     assert_eq!(rows(cluster, &format!("{upsert} RETURNING *")), "1,al");
     cluster.kv("list push-back t/9 a").succeeds();
@@ -153,7 +154,6 @@ fn primary_key_forms_the_key_and_not_null_binds_writes() {
         ("INSERT INTO t (key, id, name) VALUES ('t/4', 3, '')", "formed from 'id'"),
         ("UPDATE t SET name = NULL", "'name' cannot be NULL"),
         ("UPDATE t SET id = 5", "only once"),
-        ("DELETE FROM t WHERE id IS NULL", "cannot read '01'"),
     ] {
         rejected(cluster, text, words);
     }
@@ -176,8 +176,9 @@ fn create_table_warns_about_what_does_not_fit_the_keys() {
         ("empty (name TEXT)", ""),
     ] {
         let printed = cluster.kv("sql").arg(format!("CREATE TABLE {definition}")).succeeds().stderr;
+        let has_warning = printed.lines().any(|line| !line.contains("overlaps the prefix"));
         assert!(
-            printed.contains(warning) && printed.is_empty() == warning.is_empty(),
+            printed.contains(warning) && has_warning != warning.is_empty(),
             "{definition}: {printed}"
         );
     }

@@ -126,7 +126,7 @@ fn each_backup_of_a_chain_restores_its_own_moment_with_all_types_and_keyspaces()
             target
                 .kv(&format!("restore {dir}{resume}"))
                 .succeeds()
-                .all()
+                .stdout
                 .ends_with("into default, carts\n")
         );
         for name in ["default", "carts"] {

@@ -43,7 +43,7 @@ fn what_cannot_be_reached_is_refused_with_what_to_write() {
     check_wrong("http://", "the host is missing");
     check_wrong("a:1;b:2", "separate addresses with commas");
     check_wrong("a;b:2", "cannot contain ';'");
-    check_wrong("me@a:1", "cannot contain '@'");
+    check_wrong("me:secret@a:1", "\"***@a:1\" is not HOST:PORT: remove the user and password");
     check_wrong("\"a:1\"", "cannot contain '\"'");
     check_wrong("a:1/status", "\"1/status\"");
     for port in ["", "0", "65536", "b", "+1", "-1"] {

@@ -503,3 +503,16 @@ fn no_order_of_requests_answers_and_closes_breaks_an_invariant() {
         }
     }
 }
+
+#[test]
+fn shares_of_a_budget_are_limited_alone_and_together() {
+    let pool = kv_task::budget::Budget::new(150);
+    let [first, second] = [pool.share(100).reserve(), pool.share(100).reserve()];
+    assert!(first.try_add(100) && !first.try_add(1), "its own limit");
+    assert!(!second.try_add(51), "the pool's limit");
+    assert!(second.try_add(50), "a failed attempt has taken nothing");
+    drop(first);
+    assert!(second.try_add(50) && !pool.is_exceeded());
+    second.set(151);
+    assert!(pool.is_exceeded());
+}
