@@ -83,12 +83,21 @@ fn is_known(command: &[String], theirs: &Reply, ours: &Reply) -> bool {
         ("XCLAIM", Reply::Array(a), Reply::Array(b)) => {
             a.len() > b.len() && a.iter().all(|it| b.contains(it))
         }
+        // Before Redis 7.2, a read that finds no entry does not create its consumer.
+        ("XINFO", ..) => without_consumer_counts(theirs) == without_consumer_counts(ours),
+        ("XGROUP", Reply::Int(1), Reply::Int(0)) => command[1] == "CREATECONSUMER",
         // No score is a negative zero here.
         (name, ..) if name.contains('Z') => {
             format!("{theirs:?}").replace("\"-0\"", "\"0\"") == format!("{ours:?}")
         }
         _ => false,
     }
+}
+
+fn without_consumer_counts(reply: &Reply) -> Vec<String> {
+    let text: String = format!("{reply:?}");
+    let parts = text.split("b\"consumers\"), Int(");
+    parts.map(|part| part.trim_start_matches(|it: char| it.is_ascii_digit()).to_owned()).collect()
 }
 
 /// Two connections that have got the same commands.
