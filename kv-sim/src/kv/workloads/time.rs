@@ -133,7 +133,7 @@ async fn patiently<T, F: Future<Output = Result<T, CallError>>>(
 ) -> Checked<T> {
     loop {
         match call().await {
-            Err(error) if error.may_pass() || matches!(error, CallError::AdminUnknown { .. }) => {
+            Err(error) if error.may_pass() || matches!(error, CallError::AdminUnknown) => {
                 store.sleep(PAUSE).await
             }
             result => {
