@@ -40,7 +40,8 @@ pub(super) async fn kept<S: Store>(
     let mut kept: Vec<String> =
         indexes.map(|index| format!("the index {}", quoted(&index.name))).collect();
     let first = async { first_rows(link, table, Input::Key, (link.timestamp().await?, 16)).await };
-    if first.await.is_ok_and(|rows| !rows.is_empty()) {
+    // If an outage prevents the look, there may be rows.
+    if !first.await.is_ok_and(|rows| rows.is_empty()) {
         kept.insert(0, format!("its rows below {}", quoted(&table.prefix)));
     }
     let advice =

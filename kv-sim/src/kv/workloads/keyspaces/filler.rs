@@ -189,7 +189,7 @@ impl Filler<'_> {
         Ok(())
     }
 
-    /// A transaction is admitted by the size of its request, which is at least what it adds.
+    /// A transaction is charged for its effect, like a single write.
     async fn batch(&mut self) -> Result {
         let value: Bytes = vec![b'v'; self.client.rng.index(80)].into();
         let (key, before): (Key, Keyspaces) = (self.key("k0"), self.client.view().await);
@@ -197,15 +197,17 @@ impl Filler<'_> {
             Err(error) if error.kind() == Some(ErrorKind::KeyspaceFull) => return Ok(()),
             result => result?,
         };
+        let used_before = self.used(Some(&key));
         self.values.insert(
             key.clone(),
             Plain::default().run(&plain::put(value, Lifetime::Default), at.into(), None).1,
         );
         let (used, is_full): (u64, Option<bool>) =
             (self.used(Some(&key)), self.fullness_since(&before).await);
-        self.client.judge(NAME, used <= self.bytes_max && is_full != Some(true), || {
+        let has_room = used <= self.bytes_max && is_full != Some(true);
+        self.client.judge(NAME, used <= used_before || has_room, || {
             format!(
-                "a batch brings its shard to {used} of {} bytes; full: {is_full:?}",
+                "a batch brings its shard from {used_before} to {used} of {} bytes; full: {is_full:?}",
                 self.bytes_max
             )
         });

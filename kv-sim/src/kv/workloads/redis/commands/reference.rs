@@ -165,6 +165,10 @@ impl Reference {
             }
             ClientRequest::Timestamp => ClientReply::Timestamp(now),
             ClientRequest::ListAt { .. } => ClientReply::Page(page),
+            // `RENAME` and its like ask for the default TTL and the lease of a key.
+            ClientRequest::Run { key, op, .. } => {
+                ClientReply::Done(self.try_out(&key, &Script::default(), vec![*op]).done.into())
+            }
             // So no draft has a part in the reference.
             ClientRequest::Txn { step: TxnRequest::Fetch(_), .. } => {
                 ClientReply::Refused(Refusal::InvalidStep { reason: "unknown".into() })
