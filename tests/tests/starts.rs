@@ -52,6 +52,8 @@ fn nodes_at_new_addresses_are_found() {
     for at in all {
         cluster.kill(*at);
         cluster.move_elsewhere(*at);
+        // A client that has talked only to the last node to move would know none of the new addresses.
+        cluster.connect_with(Options::default());
         start_all(&mut cluster, &[*at]);
         cluster.wait_until_ready();
     }

@@ -139,6 +139,12 @@ impl Cluster {
             return false;
         };
         let mut members = levels.members.iter().filter_map(|(_, member)| member.as_ref());
+        // The programs under test may be those of an earlier release.
+        let level = members
+            .clone()
+            .map(|member| member.newest)
+            .max()
+            .map_or(level, |newest| newest.min(level));
         levels.level >= level && !levels.is_rising && members.all(|member| member.behind_count == 0)
     }
 }

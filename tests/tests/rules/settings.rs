@@ -80,10 +80,13 @@ fn an_http_watch_delivers_a_commit_that_is_larger_than_its_budget() {
     let cluster = Cluster::builder(1).frontends().options(&["--memory", "512MiB"]).start();
     cluster.kv("feed on").succeeds();
     let before = cluster.client().put("other", "1").unwrap();
-    let sets: Vec<String> = (0..7).map(|number| format!("SETBIT b/{number} 67108863 1")).collect();
+    // The first value is text, which JSON makes six times as long, and the others are binary.
+    let sets = [63, 56, 56].map(|bit| 67_108_800 + bit).into_iter().enumerate();
+    let sets: Vec<String> =
+        sets.map(|(number, bit)| format!("SETBIT b/{number} {bit} 1")).collect();
     let lines: Vec<&str> =
         ["MULTI"].into_iter().chain(sets.iter().map(String::as_str)).chain(["EXEC"]).collect();
-    assert_eq!(pipeline(&mut cluster.redis(0), &lines), "0 0 0 0 0 0 0");
+    assert_eq!(pipeline(&mut cluster.redis(0), &lines), "0 0 0");
     cluster.client().put("b/later", "1").unwrap();
     let request: String = format!("GET /v1/watch?prefix=b/&after={}", before.0);
     // A node whose store is slow ends its watches, and clients then come back.
@@ -97,8 +100,8 @@ fn an_http_watch_delivers_a_commit_that_is_larger_than_its_budget() {
     });
     let counts: Vec<usize> =
         events.iter().map(|event| event["changes"].as_array().unwrap().len()).collect();
-    assert_eq!(counts, [7, 1]);
-    assert!(events[0]["changes"][6]["value"].to_string().len() > 8 << 20);
+    assert_eq!(counts, [3, 1]);
+    assert!(events[0]["changes"][2]["value"].to_string().len() > 8 << 20);
 }
 
 /// The expected values are those of Redis 8.8.
