@@ -20,6 +20,8 @@ pub(super) const DELIMITERS: [char; 4] = [',', ';', '\t', '|'];
 const FORMULA: [char; 8] = ['=', '+', '-', '@', '＝', '＋', '－', '＠'];
 /// The most lines, such as titles, that may stand above the header.
 pub(super) const TITLES_MAX: usize = 20;
+/// The most of those with several cells, such as an author and a date. More are a table of their own.
+pub(super) const TITLE_ROWS_MAX: usize = 2;
 /// The most cells in a row: as many as a spreadsheet has.
 const CELLS_MAX: usize = 16_384;
 
@@ -91,6 +93,7 @@ impl Table {
         let needed = &columns.names()[..2];
         let mut above: Vec<String> = Vec::new();
         for title_count in 0..=TITLES_MAX {
+            let last_line = lines.number;
             let Some(line) = lines.next_filled()? else { break };
             for delimiter in DELIMITERS {
                 let is_padded = line.split(delimiter).skip(1).all(|name| name.starts_with(' '));
@@ -99,11 +102,11 @@ impl Table {
                 let has =
                     |name: &&str| header.iter().any(|it| it.trim().eq_ignore_ascii_case(name));
                 if needed.iter().all(has) {
-                    let is_adjacent = lines.number == title_count as u64 + 1;
-                    if is_adjacent && dialect.is_table(&above, header.len()) {
+                    let is_adjacent = lines.number == last_line + 1;
+                    if matches!(columns, Columns::Own) && dialect.has_rows(&above, is_adjacent) {
                         return Err(format!(
                             "line {} could be the header, but the lines above it look like rows; load all rows \
-                             with --table NAME, select two columns with --key and --value, or remove those lines",
+                             with --table NAME, or skip those lines with --key key --value value",
                             lines.number
                         ));
                     }
@@ -195,13 +198,16 @@ impl Dialect {
         self.split_with(text, more, |cell, _| cell)
     }
 
-    /// Returns whether the lines are a header and at least one row, with a value in each of `width` columns.
-    fn is_table(self, lines: &[String], width: usize) -> bool {
-        let is_full = |line: &String| {
-            let row = self.split(line.clone(), || Ok(None)).unwrap_or_default();
-            row.len() == width && row.iter().all(|cell| !cell.is_empty())
+    /// Returns whether the lines above a header may be data rather than titles.
+    fn has_rows(self, lines: &[String], is_adjacent: bool) -> bool {
+        let is_row = |line: &&String| {
+            let cells = self.split(line.to_string(), || Ok(None)).unwrap_or_default();
+            // In a title, a space follows the comma.
+            let filled = cells.iter().filter(|cell| !cell.is_empty() && !cell.starts_with(' '));
+            !line.starts_with("# ") && filled.count() > 1
         };
-        lines.len() > 1 && lines.iter().all(is_full)
+        lines.iter().filter(is_row).count() > TITLE_ROWS_MAX
+            || (is_adjacent && lines.last().is_some_and(|line| is_row(&line)))
     }
 
     /// Like [`Self::split`], but `convert` gets each cell and whether it was quoted.

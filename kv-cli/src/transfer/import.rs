@@ -120,10 +120,11 @@ impl<'a> Source<'a> {
             None => self.records()?.title_count(),
         };
         if title_count > 0 {
-            session.remark(&format!(
-                "skipped {} above the header",
-                counted(title_count as u64, "line")
-            ));
+            let text = format!("skipped {} above the header", counted(title_count as u64, "line"));
+            match session.style.format {
+                crate::format::Format::Text => session.remark(&text),
+                crate::format::Format::Json => crate::output::warn(session, &text),
+            }
         }
         let (mut survey, mut keys) = (Survey::default(), RowKeys::default());
         let bar = progress::bar(session.style.format, "records checked", None);

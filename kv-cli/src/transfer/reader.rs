@@ -86,8 +86,9 @@ impl<'a, R: Read> Records<'a, R> {
                 ));
             }
             // Expired records are skipped, and the rest would be appended to the list that is there.
-            let has_expired = |end: &SystemTime| *end <= SystemTime::now();
-            if record.expires != expires && expires.iter().chain(&record.expires).any(has_expired) {
+            let now = SystemTime::now();
+            let has_expired = |end: Option<SystemTime>| end.is_some_and(|end| end <= now);
+            if has_expired(record.expires) != has_expired(expires) {
                 return Err("only some elements of this list have expired; give all of them \
                             the same value for 'expires'"
                     .into());

@@ -35,6 +35,9 @@ fn skipping_the_default_ttl_keeps_the_ttl_of_a_collection() {
         assert_eq!(line.contains("expires"), line.contains("\"old\""), "{exported}");
     }
     assert_eq!(exported.lines().count(), 3, "{exported}");
+    let records = "key,value,type,expires\nown,a,set,2100-01-01T00:00:00Z\nown,b,set,\n";
+    kv("import - --format csv --no-default-ttl").input(records).succeeds();
+    kv("ttl own").succeeds().says("days");
 }
 
 #[test]
@@ -48,6 +51,16 @@ fn a_row_that_could_be_the_header_stops_the_import() {
     import("--table t", "a1,Ann,ID\na2,Bob,CA\n").exits(2).says("--key");
     import("--table t", "1,Ann,ID\n2,Bob,CA\n").exits(2).says("--key");
     import("", "name,kind\nx,y\nkey,value\nc,d\n").exits(2).says("look like rows");
+    for rows in ["a,1\n", "a,1\nb,2\nc,3\n\n", "a,1\nb,2\nc,3\nz,\n"] {
+        import("", &format!("{rows}key,value,expires\nc,d,\n")).exits(2).says("look like rows");
+    }
+    import("--key key --value value --output json", "a,1\nkey,value\nc,d\n")
+        .succeeds()
+        .says("skipped 1 line");
+    import("--table t", "sku,qty\na,1\nb,2\n\nid,name,x\n1,a,b\n").exits(2).says("--key");
+    import("--table t", "ann,2020-01-01\nbob,2020-02-01\n").exits(2).says("--key");
+    import("--table t", "ann,127.0.0.1\nbob,127.0.10.20\n").exits(2).says("--key");
+    import("", "Sales, 2024\nkey,value\nc,d\n").succeeds();
     import("", "Author,Ann\nDate,today\n\nkey,value\nc,d\n").succeeds();
     import("--table t", "Report,,Page 1\nid,name,state\n1,Ann,ID\n").succeeds();
 }

@@ -59,6 +59,9 @@ impl ImportOptions {
         key: &Key,
         records: &[Record],
     ) -> Result<Self, S::Error> {
+        if records.iter().any(|record| record.expires.is_some()) {
+            return Ok(Self { skips_default_ttl: false, ..self });
+        }
         if !self.skips_default_ttl || records.first().is_some_and(replaces) {
             return Ok(self);
         }

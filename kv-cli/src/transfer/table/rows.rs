@@ -145,6 +145,11 @@ impl Header {
             let begins_with_key =
                 KEY_NAMES.iter().any(|name| position(&keyed.names, name) == Some(0));
             if at <= first_at || !first_fits {
+                let rows_above =
+                    candidates[..at].iter().filter(|row| row.width() > 1 && !row.begins_with("# "));
+                if rows_above.count() > csv::TITLE_ROWS_MAX {
+                    return None;
+                }
                 return (begins_with_key || !may_be_data).then_some(keyed);
             }
             if keyed.dialect.delimiter == first.dialect.delimiter && !keyed.has_number() {
@@ -154,7 +159,9 @@ impl Header {
         // Skipping it would be a guess too, and a wrong one turns the first row into column names.
         let may_be_title: bool =
             first.width() == 1 && candidates.iter().any(|row| row.names.len() > first.names.len());
-        (!first.has_number() && !may_be_title).then_some(first)
+        let may_be_row = first.has_number()
+            || candidates.get(first_at + 1).is_some_and(|row| first.resembles(row));
+        (!may_be_row && !may_be_title).then_some(first)
     }
 
     /// Returns whether the lines after it are rows with its columns. The last of them may be incomplete.
@@ -176,11 +183,14 @@ impl Header {
         true
     }
 
-    /// Returns whether a cell differs from the one below it only in digits, as dates and serial numbers do.
+    /// Returns whether a cell has the form of the one below it, as serial numbers, dates, addresses and UUIDs do.
     fn resembles(&self, row: &Self) -> bool {
         let shape = |cell: &str| cell.replace(|char: char| char.is_ascii_digit(), "0");
+        let marks = |cell: &str| cell.replace(|char: char| char.is_ascii_hexdigit(), "");
         let is_alike = |(name, cell): (&String, &String)| {
-            name.contains(|char: char| char.is_ascii_digit()) && shape(name) == shape(cell)
+            let has_same_form =
+                shape(name) == shape(cell) || (marks(name).len() > 1 && marks(name) == marks(cell));
+            name.contains(|char: char| char.is_ascii_digit()) && has_same_form
         };
         self.names.iter().zip(&row.names).any(is_alike)
     }
