@@ -115,3 +115,9 @@ impl At {
 pub(crate) fn shown(at: Timestamp) -> String {
     moment::shown(moment::of_millis(at.millis()))
 }
+
+/// The wall time of a timestamp of the running cluster, as far as it can tell.
+pub(crate) fn shown_in_cluster(session: &Session, at: Timestamp) -> String {
+    let lag_ms = crate::time::fetch(session).map_or(0, |time| time.lag_at(at));
+    moment::shown(moment::of_millis(at.millis() + lag_ms))
+}

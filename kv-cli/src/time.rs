@@ -5,7 +5,7 @@ use std::io::Write;
 use kv_client::AdminRequest;
 use kv_task::catalog;
 use kv_transfer::moment;
-use kv_types::cluster_time::{ClusterTime, LAG_MS_MIN, period};
+use kv_types::cluster_time::{ClusterTime, LAG_MS_MIN, TimeProblem, period};
 use serde_json::json;
 
 use crate::exit::ExitCode;
@@ -25,7 +25,9 @@ pub(crate) fn warn_of_lag(session: &Session) -> Result<(), Failure> {
     if session.client.keyspace_id().is_eventual() {
         return Ok(());
     }
-    if let lag_ms @ 1.. = fetch(session)?.known_lag_ms() {
+    let time = fetch(session)?;
+    warn_of_lead(session, &time);
+    if let lag_ms @ 1.. = time.known_lag_ms() {
         let text: String = format!(
             "cluster time is {} behind the clocks, so keys with an expiry time expire late until you run \
              'kv cluster time --step'",
@@ -34,6 +36,18 @@ pub(crate) fn warn_of_lag(session: &Session) -> Result<(), Failure> {
         crate::output::warn(session, &text);
     }
     Ok(())
+}
+
+/// A lead cannot be corrected for: expiry times from before it are right, and nothing tells them from later ones.
+pub(crate) fn warn_of_lead(session: &Session, time: &ClusterTime) {
+    if let Some(TimeProblem::Ahead { lead_ms }) = time.health().problem() {
+        let text = format!(
+            "cluster time is {} ahead of the clocks, so expiry times from elsewhere pass that much early here, and \
+             recent TTLs last that much longer elsewhere; see 'kv cluster time'",
+            period(lead_ms)
+        );
+        crate::output::warn(session, &text);
+    }
 }
 
 /// Prints the times. Exits with 1 if an operator has to act.

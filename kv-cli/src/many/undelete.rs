@@ -38,7 +38,8 @@ pub(crate) fn undelete(
     session.client.wait(undelete.end());
     let (total, Undeleted { count, duplicate_count, first_duplicate, .. }) = result?;
     explain_star(session, &prefix, total);
-    let mut text: String = format!("restored {} as of {}", counted(count, "key"), at::shown(at));
+    let mut text: String =
+        format!("restored {} as of {}", counted(count, "key"), at::shown_in_cluster(session, at));
     let skipped_count: u64 = total.saturating_sub(count + duplicate_count);
     if skipped_count > 0 {
         text += &format!("; skipped {skipped_count} that had been written again");
@@ -103,7 +104,11 @@ fn preview(
         confirm_to(
             "Restore",
             "restore",
-            &format!("{} as of {}", counted(total, "deleted key"), at::shown(at)),
+            &format!(
+                "{} as of {}",
+                counted(total, "deleted key"),
+                at::shown_in_cluster(session, at)
+            ),
         )?;
     }
     Ok(total)

@@ -114,7 +114,9 @@ pub(crate) fn source_time(session: &Session, at: Timestamp) -> Result<SourceTime
     if session.client.is_eventual() {
         return Ok(SourceTime::default());
     }
-    Ok(session.client.wait(SourceTime::of(session.client.store(), at))?)
+    let time = crate::time::fetch(session)?;
+    crate::time::warn_of_lead(session, &time);
+    Ok(SourceTime { at, lag_ms: time.known_lag_ms() })
 }
 
 fn head(info: &KeyInfo) -> Head {

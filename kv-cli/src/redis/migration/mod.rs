@@ -55,6 +55,7 @@ pub(crate) fn migrate(
                 .into(),
         ));
     }
+    crate::time::warn_of_lag(session)?;
     let address: String = url.address.clone();
     let failure = |cause: Break| match cause {
         Break::Final(failure) => *failure,

@@ -138,8 +138,11 @@ impl TimeRecord {
     }
 
     fn add(&mut self, gain: Gain) {
+        // The lag grows only in another outage, which wall times must not be converted across.
+        let continues =
+            |last: &Gain| last.to_ms >= gain.from_ms && gain.lag_ms < last.lag_ms + LAG_MS_MIN;
         match self.gains.last_mut() {
-            Some(last) if !last.is_step && !gain.is_step && last.to_ms >= gain.from_ms => {
+            Some(last) if !last.is_step && !gain.is_step && continues(last) => {
                 last.to_ms = gain.to_ms;
                 last.lag_ms = gain.lag_ms;
                 last.gained_ms += gain.gained_ms;
@@ -199,27 +202,65 @@ impl ClusterTime {
         Duration::from_millis(to.millis().saturating_sub(from.millis()).saturating_sub(gained_ms))
     }
 
-    /// The lag for which times have to be converted; zero if it is small, or if the clocks disagree about it.
+    /// The lag for which times have to be converted; zero if it is small. If the clocks disagree, it is as much as all
+    /// of them show.
     pub fn known_lag_ms(&self) -> u64 {
-        let lag_ms = self.wall_ms.saturating_sub(self.cluster_ms);
-        if self.is_agreed && lag_ms >= LAG_MS_MIN { lag_ms } else { 0 }
+        let earliest =
+            self.clocks.iter().map(|(_, ms)| *ms).min().filter(|_| self.clocks.len() > 1);
+        let wall_ms = if self.is_agreed { self.wall_ms } else { earliest.unwrap_or(0) };
+        let lag_ms = wall_ms.saturating_sub(self.cluster_ms);
+        if lag_ms >= LAG_MS_MIN { lag_ms } else { 0 }
+    }
+
+    /// The periods in which cluster time has lagged, in order. Each begins [`AHEAD`] before its first timestamp.
+    fn lagging_periods(&self) -> Vec<Gain> {
+        let mut periods = self.gains.clone();
+        let present = Gain {
+            from_ms: 0,
+            to_ms: self.cluster_ms,
+            gained_ms: 0,
+            lag_ms: self.known_lag_ms(),
+            is_step: false,
+        };
+        if self.step_max_ms.is_none() {
+            // Before format version 4 nobody has recorded when the present lag began.
+            periods.push(present);
+        } else if let Some(last) = periods.last_mut().filter(|last| last.to_ms >= present.to_ms) {
+            // No lag is recorded while the clocks disagree.
+            last.lag_ms = last.lag_ms.max(present.lag_ms);
+        }
+        // A step that leaves a lag begins such a period.
+        for step in periods.iter_mut().filter(|gain| gain.is_step) {
+            step.from_ms = step.from_ms.saturating_sub(AHEAD_MS);
+            step.to_ms += AHEAD_MS;
+            step.gained_ms = 0;
+        }
+        periods.retain(|gain| gain.lag_ms + gain.gained_ms >= LAG_MS_MIN);
+        periods
+    }
+
+    /// The lag that cluster time had at one of its past moments, to within a few seconds.
+    pub fn lag_at(&self, at: Timestamp) -> u64 {
+        match self.lagging_periods().iter().find(|period| at.millis() <= period.to_ms) {
+            Some(period) if at.millis() <= period.from_ms + AHEAD_MS => 0,
+            Some(period)
+                if at.millis() + AHEAD_MS < self.cluster_ms || period.to_ms < self.cluster_ms =>
+            {
+                period.lag_ms + period.gained_ms.min((period.to_ms - at.millis()) / 3)
+            }
+            Some(_) | None => self.known_lag_ms(),
+        }
     }
 
     /// Converts a past wall time to cluster time, so that no commit up to the result was later than it.
     pub fn of_wall_time(&self, wall_ms: u64) -> u64 {
-        let is_lagging = |gain: &&Gain| !gain.is_step && gain.lag_ms + gain.gained_ms >= LAG_MS_MIN;
-        // Before format version 4 nobody has recorded when the present lag began.
-        let lag_ms = if self.step_max_ms.is_none() { self.known_lag_ms() } else { 0 };
-        let present =
-            Gain { from_ms: 0, to_ms: self.cluster_ms, gained_ms: 0, lag_ms, is_step: false };
         let latest = |gain: &Gain| {
             let before_end_ms = gain.to_ms.saturating_add(gain.lag_ms).checked_sub(wall_ms)?;
             // The bound before the period was still issued under the lag before it.
             let start_ms = gain.from_ms + AHEAD_MS;
             Some(gain.to_ms.saturating_sub(before_end_ms + before_end_ms / 2).max(start_ms))
         };
-        let periods = self.gains.iter().chain([&present]).filter(is_lagging);
-        periods.filter_map(latest).fold(wall_ms, u64::min)
+        self.lagging_periods().iter().filter_map(latest).fold(wall_ms, u64::min)
     }
 
     /// The part that monitoring needs.
@@ -412,6 +453,48 @@ mod tests {
         let time = ClusterTime { gains, step_max_ms: Some(0), ..ClusterTime::default() };
         let converted = [9, 12, 15, 17].map(|hour| time.of_wall_time(hour * HOUR));
         assert_eq!(converted, [9 * HOUR, 10 * HOUR + AHEAD_MS, 11 * HOUR + HOUR / 2, 17 * HOUR]);
+    }
+
+    #[test]
+    fn a_time_in_a_second_outage_maps_to_the_last_commit_before_it() {
+        // The second outage is skipped if it is within the limit, and adds to the lag otherwise.
+        for outage_ms in [10 * HOUR, 100 * HOUR] {
+            let mut record = TimeRecord { lag_ms: Some(0), gains: Vec::new() };
+            let mut bound = Timestamp::at_millis(START);
+            let mut run_a_minute = |wall_ms: u64| {
+                for passed_ms in (0..60_000).step_by(2_000) {
+                    let mut command = after_restart(Some(wall_ms + passed_ms));
+                    command.elapsed_ms = passed_ms.min(2_000);
+                    command.raise.advance_max_ms = command.elapsed_ms * 3 / 2;
+                    bound = record.apply(&command, bound).1;
+                }
+                bound.millis()
+            };
+            let last_ms = run_a_minute(START + 100 * HOUR);
+            let cluster_ms = run_a_minute(START + 100 * HOUR + outage_ms);
+            let time = ClusterTime {
+                cluster_ms,
+                gains: record.gains,
+                step_max_ms: Some(0),
+                ..ClusterTime::default()
+            };
+            assert!(time.of_wall_time(START + 105 * HOUR).abs_diff(last_ms) <= 1, "{outage_ms}");
+            let lags = [START, last_ms]
+                .map(|ms| (time.lag_at(Timestamp::at_millis(ms)) + HOUR / 2) / HOUR);
+            assert_eq!(lags, [0, 100]);
+        }
+    }
+
+    #[test]
+    fn clocks_that_disagree_still_vouch_for_the_lag_that_all_of_them_show() {
+        let lag_with = |clocks: &[u64]| {
+            let clocks = clocks.iter().map(|ms| (NodeId(1), START + ms)).collect();
+            ClusterTime { cluster_ms: START, clocks, ..ClusterTime::default() }.known_lag_ms()
+        };
+        assert_eq!(
+            [lag_with(&[2 * HOUR, HOUR]), lag_with(&[0, HOUR]), lag_with(&[HOUR])],
+            [HOUR, 0, 0]
+        );
     }
 
     #[test]
