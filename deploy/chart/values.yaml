@@ -47,6 +47,8 @@ backup:
   schedule: "0 3 * * *"
   # Secret with the AWS_* variables, for backups to S3 with `options.backup-to`. Those need no claim.
   secret: ""
+  # Existing ServiceAccount with an IAM role, for backups to S3 without keys.
+  serviceAccount: ""
 
 restore:
   # PersistentVolumeClaim with backups to restore into a new installation.

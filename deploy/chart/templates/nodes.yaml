@@ -21,6 +21,9 @@ spec:
       labels: {{ include "kv.selector" . }}
     spec:
       {{- include "kv.pod" . | nindent 6 }}
+      {{- with .Values.backup.serviceAccount }}
+      serviceAccountName: {{ quote . }}
+      {{- end }}
       # Keeps the numbers of pods per zone even.
       topologySpreadConstraints:
         - maxSkew: 1
@@ -47,6 +50,9 @@ spec:
           env:
             - {name: POD_IP, valueFrom: {fieldRef: {fieldPath: status.podIP}}}
             - {name: KV_NODE_NAME, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
+            {{- if .Values.backup.serviceAccount }}
+            - {name: KV_S3_USE_IAM_ROLE, value: "true"}
+            {{- end }}
             {{- if not (hasKey .Values.options "zone") }}
             # Empty, and so ignored, unless Kubernetes copies this label from the machine to the pod.
             - {name: KV_NODE_ZONE, valueFrom: {fieldRef: {fieldPath: "metadata.labels['topology.kubernetes.io/zone']"}}}

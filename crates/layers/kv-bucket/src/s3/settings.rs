@@ -68,6 +68,12 @@ pub(super) fn configuration(credentials: Option<&str>) -> io::Result<AmazonS3Bui
              {ROLE_VARIABLE}=true to use the IAM role of this machine or pod"
         )));
     }
+    // With only one of these, the library would silently take the machine's role instead of the pod's.
+    let web_identity = ["AWS_WEB_IDENTITY_TOKEN_FILE", "AWS_ROLE_ARN"];
+    let [has_token, has_role] = web_identity.map(|name| env::var_os(name).is_some());
+    if !has_keys && has_token != has_role {
+        return Err(invalid(format!("a web identity needs both {}", web_identity.join(" and "))));
+    }
     for key in [
         ConfigKey::AccessKeyId,
         ConfigKey::SecretAccessKey,
