@@ -53,7 +53,7 @@ pub(crate) fn feed(
     if is_change && feed.is_none() && has_continuous_backup(session) {
         output::warn(
             session,
-            "continuous backup needs a feed, so it will turn on a keys-only one again",
+            "continuous backup needs a feed, so it will keep recording the names of changed keys",
         );
     }
     let text: String = feed.map_or_else(

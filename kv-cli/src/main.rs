@@ -75,7 +75,11 @@ fn main() -> std::process::ExitCode {
     if members::skips_shrink(&args) {
         return exit::ExitCode::Done.into();
     }
-    let code = match Session::open(&args) {
+    let session = Session::open(&args);
+    if let (Ok(session), Some(name)) = (&session, args.unused_keyspace()) {
+        output::warn(session, &format!("this command ignores --keyspace {name}"));
+    }
+    let code = match session {
         Err(failure) => {
             failure.report("", args.output, None);
             failure.exit_code()

@@ -295,6 +295,7 @@ fn written_key(op: &Action) -> Option<&Key> {
         | TxnOp::Select(_)
         | TxnOp::Lock { .. }
         | TxnOp::Prefetch { .. }
+        | TxnOp::WriteAll(_)
         | TxnOp::IgnoreExpiry(_)
         | TxnOp::Commit
         | TxnOp::Discard

@@ -394,6 +394,7 @@ fn confine(call: &mut Call, keyspace: KeyspaceId) {
                 | TxnOp::Rollback
                 | TxnOp::Select(_)
                 | TxnOp::Lock { .. }
+                | TxnOp::WriteAll(_)
                 | TxnOp::IgnoreExpiry(_),
             ..
         }

@@ -68,8 +68,8 @@ pub(crate) struct RestoreArgs {
     /// Record the finished restore in the cluster, and do nothing if one is recorded. For jobs that run repeatedly.
     #[arg(long, conflicts_with_all = ["only", "into"])]
     pub(crate) once: bool,
-    /// Finish an interrupted restore of the same backup. Writes the whole backup again, provided that the keyspaces
-    /// hold nothing else.
+    /// Finish an interrupted restore. Writes the whole backup again, provided that the keyspaces hold no data of
+    /// other clients.
     #[arg(long)]
     pub(crate) resume: bool,
     /// Write the backup over the existing keys, even if they are newer. Keys and elements that it lacks stay.

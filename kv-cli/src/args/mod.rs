@@ -22,6 +22,7 @@ use std::os::unix::ffi::OsStringExt as _;
 use std::path::PathBuf;
 
 use clap::builder::{PathBufValueParser, TypedValueParser as _};
+use clap::parser::ValueSource;
 use clap::{Args as ClapArgs, CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 use kv_client::Consistency;
 use kv_types::id::Timestamp;
@@ -82,6 +83,9 @@ pub(crate) struct Args {
     pub(crate) fencing: Fencing,
     #[command(flatten)]
     pub(crate) login: LoginArgs,
+    /// True if the keyspace comes from the command line rather than from the environment.
+    #[arg(skip)]
+    is_keyspace_typed: bool,
 }
 
 impl Args {
@@ -92,7 +96,9 @@ impl Args {
 
     /// Parses the arguments of this process.
     pub(crate) fn from_command_line() -> Result<Self, clap::Error> {
-        let args = Self::from_arg_matches_mut(&mut Self::parser().try_get_matches()?)?;
+        let mut matches = Self::parser().try_get_matches()?;
+        let is_keyspace_typed = matches.value_source("keyspace") == Some(ValueSource::CommandLine);
+        let args = Self { is_keyspace_typed, ..Self::from_arg_matches_mut(&mut matches)? };
         // A global option after the subcommand silently replaces one before it, and that lock would go unchecked.
         let options = std::env::args_os().take_while(|word| word != "--");
         let guards = options
@@ -137,8 +143,21 @@ impl Args {
 
     /// The keyspace that was chosen for a command which works on all of them.
     pub(crate) fn ignored_keyspace(&self) -> Option<&str> {
-        let is_for_all = matches!(self.command, Some(Command::Backup(_) | Command::Restore(_)));
+        let is_for_all = matches!(
+            self.command,
+            Some(
+                Command::Backup(BackupArgs { command: None, .. })
+                    | Command::Restore(RestoreArgs { abandon: false, .. })
+            )
+        );
         self.keyspace.as_deref().filter(|_| is_for_all)
+    }
+
+    /// The value of `--keyspace` if the command neither uses it nor has a warning of its own.
+    pub(crate) fn unused_keyspace(&self) -> Option<&str> {
+        let is_unused =
+            self.is_keyspace_typed && self.keyspace().or_else(|| self.ignored_keyspace()).is_none();
+        self.keyspace.as_deref().filter(|_| is_unused)
     }
 
     /// Where to find the cluster, if that is said.

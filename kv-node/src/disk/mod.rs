@@ -83,6 +83,8 @@ pub(crate) struct Disk {
     unlogged: Vec<LogWork>,
     /// The run that the opening has begun, with the place of the log, until the node takes it.
     pub(crate) begun: Option<(Runs, u64)>,
+    /// True if the directory has data but had no file `RUNS`, as after a deliberate rollback.
+    pub(crate) is_copy: bool,
     runs: RunsWriter,
     /// The directory, for the file of the users and roles.
     pub(crate) vfs: Arc<dyn Vfs>,
@@ -120,6 +122,8 @@ pub(crate) fn open(
             tracing::warn!("cannot detect copied data directories until the next start: {error}")
         })
         .ok();
+    let is_first_run = begun.as_ref().is_some_and(|(runs, _)| runs.past.is_empty());
+    let is_copy = is_first_run && opened.recovered.identity.cluster.is_some();
     let (Opened { recovered, log, engine, identity, lock_gap }, runs) =
         (opened, RunsWriter::start(vfs.clone())?);
     if let Err(error) = directory.make_private() {
@@ -152,6 +156,7 @@ pub(crate) fn open(
             unlogged: Vec::new(),
             begun,
             runs,
+            is_copy,
             vfs,
         },
     ))

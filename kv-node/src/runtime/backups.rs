@@ -29,10 +29,13 @@ pub(crate) struct BackupArgs {
     #[arg(long, value_name = "COUNT", default_value_t = 7, requires = "backup_to")]
     #[arg(value_parser = clap::value_parser!(u16).range(1..=1_000))]
     backup_keep: u16,
-    /// Also save all changes every five seconds, for point-in-time restore and standby clusters. Turns on a
-    /// keys-only change feed in each keyspace that has none.
+    /// Also save all changes every five seconds, for point-in-time restore and standby clusters.
     #[arg(long, requires = "backup_to")]
     backup_continuous: bool,
+    /// Save only the changed elements of large values in change files. Recommended, unless a standby or a restore
+    /// still uses kv 0.4.0, which cannot read them.
+    #[arg(long, requires = "backup_continuous")]
+    backup_patches: bool,
 }
 
 fn period(text: &str) -> Result<Duration, &'static str> {
@@ -62,6 +65,7 @@ impl BackupArgs {
         let mut schedule =
             Schedule::new(directory, self.backup_every, self.backup_keep.into(), continuous);
         schedule.clock = std::time::SystemTime::now;
+        schedule.writes_patches = self.backup_patches;
         Some(schedule)
     }
 }
@@ -70,8 +74,10 @@ impl BackupArgs {
 pub(crate) fn start(
     settings: &Settings,
     security: &Security,
+    is_rolled_back: bool,
 ) -> io::Result<Option<Arc<Scheduler<Client>>>> {
     let Some(mut schedule) = settings.backups.clone() else { return Ok(None) };
+    schedule.is_rolled_back = is_rolled_back;
     schedule.member = Some(settings.address.clone());
     let client =
         blocking::Client::connect_with(vec![settings.address.0.clone()], security.client_options());

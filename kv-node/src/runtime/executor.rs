@@ -212,7 +212,7 @@ impl Executor {
         clock: Clock,
         Surroundings { disk, links, published, reply_budget }: Surroundings,
     ) -> Result<Self, NodeError> {
-        let backups = super::backups::start(&settings, &published.security)
+        let backups = super::backups::start(&settings, &published.security, disk.is_copy)
             .map_err(|source| NodeError::System { what: "start scheduled backups", source })?;
         let backup_status = move || Some(backups.as_ref()?.status());
         Ok(Self {

@@ -6,6 +6,7 @@ use kv_core::mutants::Mutant as Core;
 use kv_gate::mutants::Mutant as Gate;
 use kv_sql::mutants::Mutant as Sql;
 use kv_storage::mutants::Mutant as Storage;
+use kv_transfer::mutants::Mutant as Transfer;
 
 use crate::protocol::Mutant;
 
@@ -100,9 +101,9 @@ pub(super) const ALL: &[Mutant] = mutants! {
     Core::PreferredZoneIgnored: "zones/near", 0, "zones";
     Core::ReadsIgnoreDistance: "zones/near", 0, "goals";
     Core::BasePruned: "recovery/bucket", 0, "restore-points";
-    Core::ChangeFileSkipped: "recovery/bucket", 8, "restore-points";
+    Core::ChangeFileSkipped: "recovery/bucket", 1, "restore-points";
     Core::FeedGapIgnored: "recovery/bucket", 0, "restore-points";
-    Core::UnverifiedBackupKept: "recovery/bucket", 0, "restore-points";
+    Core::UnverifiedBackupKept: "recovery/bucket", 1, "restore-points";
     Core::UndeleteOverwrites: "recovery/bucket", 0, "undelete";
     Core::SkippedKeyMissing: "txn/batched-reads", 0, "batched-reads";
     Core::BatchMixesCallers: "access/races", 0, "rights";
@@ -149,7 +150,7 @@ pub(super) const ALL: &[Mutant] = mutants! {
     Core::LostPushLeavesNoHint: "eventual/mixed", 0, "hinted-handoff";
     Core::ReadRepairsOnlyItself: "eventual/mixed", 0, "read-repair";
     Core::OldPassEndsRound: "eventual/mixed", 0, "background-repair";
-    Core::FollowedByOneShard: "regression/refusal-by-old-catalog", 16, "keyspace-settings";
+    Core::FollowedByOneShard: "regression/refusal-by-old-catalog", 78, "keyspace-settings";
     Core::UndropTakesOldest: "values/keyspaces", 0, "catalog";
     Core::SweptKeyStillCounts: "values/keyspaces", 0, "size-limits";
     Core::DroppedKeysStay: "values/keyspaces", 0, "durability";
@@ -164,7 +165,7 @@ pub(super) const ALL: &[Mutant] = mutants! {
     Core::SettingsBeforeKeys: "operations/transfer", 0, "restores";
     Core::SettingsBeforeParticipants: "regression/late-participant", 11, "restores";
     Core::RestoreOverKeys: "operations/transfer", 0, "restores";
-    Core::ListNotTrimmed: "operations/transfer", 0, "imports";
+    Core::ListNotTrimmed: "operations/transfer", 1, "imports";
     Core::BookmarkBeforeRound: "operations/transfer", 0, "imports";
     Core::ReplacedRecordsWritten: "regression/repeated-round", 7, "imports";
     Core::LastSiblingOnly: "operations/transfer", 0, "imports";
@@ -172,7 +173,7 @@ pub(super) const ALL: &[Mutant] = mutants! {
     Core::StageLeftOut: "operations/diagnosis", 0, "panic";
     Core::SyncCountsAsMajority: "operations/diagnosis", 0, "diagnosis";
     Core::PutKeepsExpiry: "values/expiry", 0, "typed-values";
-    Core::SweepPassesPrepared: "values/expiry", 2, "panic";
+    Core::SweepPassesPrepared: "values/expiry", 0, "panic";
     Core::SweepLeavesNodes: "values/lists", 0, "convergence";
     Core::ChunkGapUnfilled: "values/large-strings", 0, "large-strings";
     Core::ReplacedStringKeepsChunks: "values/bulk", 0, "convergence";
@@ -224,7 +225,7 @@ pub(super) const ALL: &[Mutant] = mutants! {
     Core::OpenAfterRestart: "access/crashes", 0, "panic";
     Core::BornOpen: "access/born-closed", 0, "rights";
     Core::DoneAtTheLeader: "access/races", 2, "rights";
-    Core::DoneBeforeStored: "access/slow-disks", 0, "rights";
+    Core::DoneBeforeStored: "access/slow-disks", 1, "rights";
     Core::RepetitionDenied: "access/races", 7, "rights";
     Core::LoginOutlivesPassword: "access/tenants", 0, "rights";
     Core::DenialNotAudited: "access/tenants", 0, "audit";
@@ -252,7 +253,7 @@ pub(super) const ALL: &[Mutant] = mutants! {
     Core::AppendUnbounded: "raft/large-values", 0, "limits";
     Core::OwnLogKept: "eventual/crashes", 0, "convergence";
     Core::WatchIgnored: "redis/crashes", 0, "strict-serializability";
-    Core::UnknownRunsAgain: "redis/partitions", 0, "strict-serializability";
+    Core::UnknownRunsAgain: "redis/partitions", 4, "strict-serializability";
     Core::ReadsApart: "redis/moves", 0, "strict-serializability";
     Core::FailedBatchAnswered: "redis/partitions", 0, "strict-serializability";
     Core::MoveApart: "redis/commands", 0, "redis-commands";
@@ -392,6 +393,21 @@ pub(super) const ALL: &[Mutant] = mutants! {
     Core::ConfirmationIgnoresGrant: "zoo/frozen-reads", 7, "strict-serializability";
     Core::SealIgnoresTransactions: "recovery/bucket", 0, "restore-points";
     Core::OlderPointRestored: "recovery/bucket", 1, "restore-points";
+    Core::OlderSessionPassesSeal: "recovery/bucket", 0, "restore-points";
+    Core::SealDropsCommits: "recovery/bucket", 0, "restore-points";
+    Core::NodesComparedByNumber: "recovery/bucket", 0, "restore-points";
+    Core::PatchIgnoresTtl: "recovery/bucket", 0, "restore-points";
+    Core::BackupFeedWatched: "recovery/bucket", 0, "restore-points";
+    Core::BackupFeedStaysHidden: "recovery/bucket", 0, "restore-points";
+    Core::FeedHasOneKeyPerCommit: "recovery/bucket", 0, "restore-points";
+    Transfer::RecordNotChecked: "recovery/bucket", 0, "restore-points";
+    Transfer::RecordComparedByOrder: "recovery/bucket", 0, "restore-points";
+    Transfer::ForkWithoutClear: "recovery/bucket", 0, "restore-points";
+    Transfer::EmptyBeforeSeal: "recovery/bucket", 0, "restore-points";
+    Transfer::ResumeMergesBackups: "recovery/bucket", 0, "restore-points";
+    Transfer::FieldExpiryLost: "recovery/bucket", 0, "restore-points";
+    Transfer::PatchOnLaterBase: "recovery/bucket", 0, "restore-points";
+    Transfer::PatchRepeated: "recovery/bucket", 0, "restore-points";
     Core::ManualBackupPruned: "recovery/bucket", 0, "restore-points";
     Core::IssuesBeforeStep: "time/three-nodes", 1, "clock-part";
     Core::StepsOnOwnClock: "time/three-nodes", 2, "clock-part";
@@ -446,7 +462,9 @@ mod tests {
     #[test]
     fn every_mutant_of_redis_and_sql_is_in_the_table() {
         let redis = super::Gate::ALL.iter().map(|declared| declared.id());
-        for id in redis.chain(super::Sql::ALL.iter().map(|declared| declared.id())) {
+        let transfer = super::Transfer::ALL.iter().map(|declared| declared.id());
+        for id in redis.chain(transfer).chain(super::Sql::ALL.iter().map(|declared| declared.id()))
+        {
             assert!(ALL.iter().any(|mutant| mutant.id == id), "{id}");
         }
     }

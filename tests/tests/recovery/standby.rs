@@ -46,9 +46,7 @@ fn a_promoted_standby_has_the_last_write_and_a_gap_is_never_skipped() {
     standby.kv(&promote).exits(2).says("these backups end at");
     standby.kv("cluster status").succeeds().says("is a standby");
     Printed::from(&standby.kv("doctor").output()).says("standby: the data is");
-    // The next follower must notice that this is no longer its copy.
-    script(&standby, "keyspace drop lost --purge\nkeyspace create lost\n");
-    follow("reloading.log").kill();
+    standby.kv("keyspace drop lost --purge").exits(2).says("read-only");
 
     script(
         &source,

@@ -3,13 +3,14 @@
 use alloc::boxed::Box;
 use alloc::format;
 use alloc::string::String;
+use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::time::Duration;
 
 use kv_types::id::{Address, RequestId};
 use kv_types::index::Select;
 use kv_types::op::{Key, KeyRange, PageLimit, Value};
-use kv_types::txn::{AbortReason, Age, OutcomeId};
+use kv_types::txn::{AbortReason, Age, OutcomeId, TxnWrite};
 use kv_types::values::Op;
 use kv_types::wire::{Refusal, ReplyFrame, RequestFrame};
 
@@ -163,6 +164,8 @@ pub enum TxnOp {
         /// The key.
         key: Key,
     },
+    /// Many [`TxnOp::Put`]s and [`TxnOp::Delete`]s in one step.
+    WriteAll(Arc<[TxnWrite]>),
 }
 
 /// The reason for which a call failed.

@@ -338,6 +338,8 @@ impl Transaction {
                 )?;
                 return check_total("operations", keys.len(), OPERATIONS_MAX);
             }
+            // Its writes are counted one by one.
+            TxnOp::WriteAll(_) => return Ok(()),
             TxnOp::IgnoreExpiry(_) | TxnOp::Commit | TxnOp::Rollback | TxnOp::Discard => {
                 return Ok(());
             }
@@ -354,6 +356,9 @@ impl Transaction {
         match op {
             TxnOp::Put { key, value } => self.write(key.clone(), Some(value.clone())),
             TxnOp::Delete { key } | TxnOp::Remove { key } => self.write(key.clone(), None),
+            TxnOp::WriteAll(writes) => {
+                writes.iter().try_for_each(|write| self.add_write(write.clone()))
+            }
             TxnOp::Get { .. }
             | TxnOp::GetForUpdate { .. }
             | TxnOp::Run { .. }

@@ -8,11 +8,12 @@ use kv_types::op::Key;
 use kv_types::planted;
 
 use crate::clocks::SourceTime;
+use crate::continuous::ChangeFile;
 use crate::file::{EXTENSION, Entry, Files, Flaw, Header, Reader, Tally, time};
 use crate::record::Record;
 
 /// The backups in a directory.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub struct Shelf {
     /// The files whose headers can be read, the oldest first.
     pub backups: Vec<(PathBuf, Header)>,
@@ -56,8 +57,32 @@ impl Shelf {
     }
 
     /// Returns whether a schedule writes to the directory.
-    pub fn has_schedule(&self) -> bool {
+    fn has_schedule(&self) -> bool {
         self.backups.iter().any(is_scheduled)
+    }
+
+    /// The name of a manual backup in this directory.
+    pub fn name_for(
+        &self,
+        files: &dyn Files,
+        directory: &Path,
+        header: &Header,
+    ) -> Result<String, Flaw> {
+        // Retention takes a plain name for that of a scheduled backup of an earlier release.
+        if !self.has_schedule() {
+            return Ok(header.file_name());
+        }
+        let is_newest = ChangeFile::list(files, directory, header.at)?.is_empty();
+        Ok(header.file_name_by(if is_newest { MANUAL } else { PAST }))
+    }
+
+    /// Returns whether change files may be applied to a backup. Those that were written before it may show a history
+    /// that was rolled back, and only a generated name tells that there were none.
+    pub(crate) fn can_be_base(&self, backup @ (path, header): &(PathBuf, Header)) -> bool {
+        let names = [header.file_name(), header.file_name_by(MANUAL)];
+        is_scheduled(backup)
+            || names.iter().any(|name| path.ends_with(name))
+            || !(self.has_schedule() || path.ends_with(header.file_name_by(PAST)))
     }
 
     pub(crate) fn check_one_cluster(&self, until: Timestamp) -> Result<(), Flaw> {
@@ -86,6 +111,9 @@ impl Shelf {
 
 /// The word in the names of the backups that a schedule takes.
 pub(crate) const SCHEDULED: &str = "scheduled";
+/// The words for other backups beside those: of the newest moment, and of an earlier one.
+const MANUAL: &str = "manual";
+const PAST: &str = "past";
 
 pub(crate) fn is_scheduled((path, header): &(PathBuf, Header)) -> bool {
     path.ends_with(header.file_name_by(SCHEDULED))
@@ -102,12 +130,11 @@ fn time_in_name(path: &Path) -> Option<u64> {
 struct Layer {
     reader: Reader,
     entry: Entry,
-    time: SourceTime,
 }
 
 impl Layer {
-    fn new(mut reader: Reader, header: &Header) -> Result<Self, Flaw> {
-        Ok(Self { entry: reader.next()?, reader, time: header.source_time() })
+    fn new(mut reader: Reader) -> Result<Self, Flaw> {
+        Ok(Self { entry: reader.next()?, reader })
     }
 
     fn take(&mut self) -> Result<Entry, Flaw> {
@@ -136,13 +163,15 @@ pub struct Chain {
     key: Key,
     version: Timestamp,
     tally: Tally,
+    /// Expiry times are those of the cluster at the newest moment, whichever file has them.
+    time: SourceTime,
 }
 
 impl Chain {
     /// Opens a backup, and those in its directory that it needs.
     pub fn open(files: &dyn Files, path: &Path) -> Result<Self, Flaw> {
         let (header, reader) = Reader::open(files, path)?;
-        let (mut layers, mut base) = (vec![Layer::new(reader, &header)?], header.base);
+        let (mut layers, mut base) = (vec![Layer::new(reader)?], header.base);
         let directory =
             path.parent().filter(|it| !it.as_os_str().is_empty()).unwrap_or_else(|| Path::new("."));
         let shelf = base.map(|_| Shelf::of(files, directory)).transpose()?.unwrap_or_default();
@@ -156,10 +185,11 @@ impl Chain {
                 );
                 return Err(Flaw::of(path, what));
             };
-            layers.push(Layer::new(Reader::open(files, earlier)?.1, found)?);
+            layers.push(Layer::new(Reader::open(files, earlier)?.1)?);
             base = found.base;
         }
         Ok(Self {
+            time: header.source_time(),
             header,
             layers,
             current: 0,
@@ -169,11 +199,11 @@ impl Chain {
         })
     }
 
-    /// Takes the files that record no lag of cluster time to have this one.
+    /// Assumes this lag of cluster time if the backup records none.
     #[must_use]
     pub fn with_source_lag(mut self, lag_ms: u64) -> Self {
-        for layer in self.layers.iter_mut().filter(|layer| layer.time.lag_ms == 0) {
-            layer.time.lag_ms = lag_ms;
+        if self.time.lag_ms == 0 {
+            self.time.lag_ms = lag_ms;
         }
         self
     }
@@ -241,7 +271,7 @@ impl Chain {
                     [Some(self.key.bytes.clone()), value, kind, field, expires, field_expires];
                 let record =
                     Record::of(cells).map_err(|mistake| Flaw::of(&layer.reader.path, mistake))?;
-                let record = layer.time.convert(record);
+                let record = self.time.convert(record);
                 return Ok(Some((
                     &self.key,
                     self.header.keep_create_revision(self.key.keyspace, self.version, record),

@@ -4,12 +4,13 @@
 //! passed elsewhere. And a cluster that takes over another's data must not reuse its versions as fencing tokens.
 
 use kv_router::{Call, CallError};
-use kv_task::{Store, StoreError as _, answer, catalog};
+use kv_task::{Store, StoreError as _, catalog};
 use kv_types::id::Timestamp;
 use kv_types::level::FormatLevel;
 use kv_types::planted;
 use kv_types::wire::AdminRequest;
 
+use crate::cluster::has_level;
 use crate::moment;
 use crate::record::{Item, Record};
 
@@ -57,7 +58,7 @@ impl SourceTime {
 /// The members' time if cluster time lags behind it. Restored keys that are due by then would not expire by themselves.
 pub(crate) async fn time_ahead_of_cluster<S: Store>(store: &S) -> Result<Option<u64>, S::Error> {
     let time = catalog::time(store).await?;
-    Ok((time.known_lag_ms() > 0).then_some(time.wall_ms))
+    Ok((time.known_lag_ms() > 0).then_some(time.cluster_ms + time.known_lag_ms()))
 }
 
 /// Makes all later versions of a cluster higher than any that the source of a backup can have issued. Returns false,
@@ -71,8 +72,7 @@ pub async fn advance_time<S: Store>(
     force: bool,
 ) -> Result<bool, S::Error> {
     planted!(RestoreDoesNotAdvance, return Ok(true));
-    let levels = crate::cluster::if_known(store.call(Call::Levels).await)?.map(answer::levels);
-    if levels.is_none_or(|levels| levels.level < FormatLevel::TIME_STEPS) {
+    if !has_level(store, FormatLevel::TIME_STEPS).await? {
         return Ok(false);
     }
     match store.call(Call::Admin(AdminRequest::AdvanceTime { past, force })).await {

@@ -5,14 +5,18 @@ use std::vec;
 
 use kv_router::{Answer, Call, CallError};
 use kv_task::{
-    Attempts, Handle, StoreError, Transaction, answer, catalog, join_all, mismatch, transact,
+    Attempts, Handle, Store, StoreError, Transaction, answer, catalog, join_all, mismatch, transact,
 };
+use kv_types::codec;
 use kv_types::eventual::{Action, Reply, Subject};
-use kv_types::id::{KeyspaceId, Timestamp};
+use kv_types::id::{KeyspaceId, ShardId, Timestamp};
 use kv_types::index::SchemaView;
+use kv_types::level::FormatLevel;
 use kv_types::op::{Direction, Key, KeyRange, PageLimit, Row};
+use kv_types::read::Inspection;
 use kv_types::values::{Op, Output};
 use kv_types::wire::Refusal;
+use serde::de::DeserializeOwned;
 
 /// The sizes of the steps of a transfer, each at least 1. The simulator makes them small, so that few keys cross all
 /// borders.
@@ -96,6 +100,30 @@ impl<S: Handle> Cluster<S> {
         self.store.call(Call::Run { key: key.clone(), op: op.into(), at }).await.and_then(output)
     }
 
+    /// Asks one shard about a snapshot. Returns none if its leader is too old to know the question.
+    pub(crate) async fn inspect(
+        &self,
+        shard: ShardId,
+        at: Timestamp,
+        inspection: Inspection,
+    ) -> Result<Option<Output>, S::Error> {
+        let answer = if_known(self.store.call(Call::Inspect(shard, at, inspection.into())).await)?;
+        answer.map(output).transpose()
+    }
+
+    /// The same for an answer that is encoded, and also none if there is no such answer.
+    pub(crate) async fn inspect_as<T: DeserializeOwned>(
+        &self,
+        shard: ShardId,
+        at: Timestamp,
+        inspection: Inspection,
+    ) -> Result<Option<T>, S::Error> {
+        let Some(Output::Bytes(encoded)) = self.inspect(shard, at, inspection).await? else {
+            return Ok(None);
+        };
+        Ok(codec::decode(&encoded).ok())
+    }
+
     pub(crate) async fn act(&self, key: &Key, action: Action) -> Result<Output, S::Error> {
         let subject = Subject::Key { key: key.clone(), action, quorum: self.store.quorum() };
         let call = Call::Eventual(subject.into(), None);
@@ -131,6 +159,11 @@ pub(crate) fn if_known<T, E: StoreError>(result: Result<T, E>) -> Result<Option<
         Some(CallError::Refused(Refusal::InvalidStep { .. })) => Ok(None),
         _ => result.map(Some),
     }
+}
+
+pub(crate) async fn has_level<S: Store>(store: &S, needed: FormatLevel) -> Result<bool, S::Error> {
+    let levels = if_known(store.call(Call::Levels).await)?.map(answer::levels);
+    Ok(levels.is_some_and(|levels| levels.level >= needed))
 }
 
 /// Works on up to `count` items at a time, and begins no further one after a failure.

@@ -12,7 +12,8 @@
 //!   *  the content, compressed with LZ4
 //! ```
 //!
-//! A [change file](crate::continuous) begins with "KVCHANGE" instead, and always has version 3.
+//! A [change file](crate::continuous) begins with "KVCHANGE" instead, and has version 4 if it may hold patches,
+//! else 3.
 //!
 //! Each checksum depends on all earlier ones, and the last entry marks the end. So no block can be
 //! changed, moved or lost unnoticed.
@@ -33,6 +34,7 @@ use kv_types::keyspace::Setting;
 use kv_types::level::FormatLevel;
 use kv_types::op::Key;
 use kv_types::revision;
+use kv_types::values::Patch;
 use kv_types::{codec, planted};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -186,6 +188,8 @@ pub(crate) enum Entry {
     End(Tally),
     /// Only in a change file: all keys of a keyspace are gone, except those that follow.
     Clear(KeyspaceId),
+    /// Only in a change file of version 4: updates of a large value.
+    Patch(Key, Patch),
 }
 
 /// The sum of some keys with their versions.
@@ -282,8 +286,13 @@ impl<W: Write> Writer<W> {
         Self::begin(out, (MAGIC, version), header, block_bytes)
     }
 
-    pub(crate) fn of_changes(out: W, header: &Header, block_bytes: usize) -> io::Result<Self> {
-        Self::begin(out, (CHANGES_MAGIC, 3), header, block_bytes)
+    pub(crate) fn of_changes(
+        out: W,
+        header: &Header,
+        version: u32,
+        block_bytes: usize,
+    ) -> io::Result<Self> {
+        Self::begin(out, (CHANGES_MAGIC, version), header, block_bytes)
     }
 
     fn begin(
@@ -349,14 +358,22 @@ pub(crate) struct Reader {
 
 impl Reader {
     pub(crate) fn open(files: &dyn Files, path: &Path) -> Result<(Header, Self), Flaw> {
-        Self::begin(files, path, MAGIC)
+        Self::begin(files, path, (MAGIC, 2))
     }
 
-    pub(crate) fn of_changes(files: &dyn Files, path: &Path) -> Result<(Header, Self), Flaw> {
-        Self::begin(files, path, CHANGES_MAGIC)
+    pub(crate) fn of_changes(
+        files: &dyn Files,
+        path: &Path,
+        version: u32,
+    ) -> Result<(Header, Self), Flaw> {
+        Self::begin(files, path, (CHANGES_MAGIC, version))
     }
 
-    fn begin(files: &dyn Files, path: &Path, expected: &[u8; 8]) -> Result<(Header, Self), Flaw> {
+    fn begin(
+        files: &dyn Files,
+        path: &Path,
+        (expected, least): (&[u8; 8], u32),
+    ) -> Result<(Header, Self), Flaw> {
         let file = files.open(path).map_err(|error| Flaw::of(path, error))?;
         let entries = vec::IntoIter::default();
         let mut reader = Self { path: path.to_owned(), file, offset: 0, checksum: 0, entries };
@@ -378,7 +395,6 @@ impl Reader {
                 let header: Header = reader.read_block()?;
                 let schema: Vec<SchemaItem> = reader.read_block()?;
                 // No checksum covers the version, and two of these differ by one bit.
-                let least: u32 = if magic == *CHANGES_MAGIC { 3 } else { 2 };
                 if version != schema.iter().map(SchemaItem::version).fold(least, u32::max) {
                     return Err(Flaw::of(path, "the format version at byte 8 is corrupt"));
                 }

@@ -92,6 +92,11 @@ impl Omitted {
         Some(key.keyspace) == self.system && is_local_state(&key.bytes)
     }
 
+    /// Returns whether a key may have been omitted, whatever its version was.
+    pub(crate) fn may_contain(&self, key: &Key) -> bool {
+        self.is_local_state(key) || self.leased.contains_key(key)
+    }
+
     pub(crate) fn contains(&self, key: &Key, version: Timestamp) -> bool {
         self.is_local_state(key) || self.leased.get(key) == Some(&version)
     }

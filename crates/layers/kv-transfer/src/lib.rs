@@ -11,7 +11,8 @@
 //! The differences are found by walking the chain beside the cluster's listing ([`take`]). So they are
 //! right however long ago the last backup was, and whatever the cluster has forgotten since.
 //!
-//! A cluster can [schedule] its own backups, and add [continuous] restore points between them.
+//! A cluster can [schedule] its own backups, and add [continuous] restore points between them. All kinds of
+//! restores are a [job].
 //!
 //! The files of Redis are read and written by [`rdb`], and their values stored whole by a [`Load`].
 //!
@@ -28,6 +29,8 @@ mod kinds;
 mod leased;
 mod load;
 pub mod moment;
+#[doc(hidden)]
+pub mod mutants;
 mod permissions;
 pub mod rdb;
 pub mod record;
@@ -46,14 +49,14 @@ pub use chain::{Chain, Shelf};
 pub use clocks::{SourceTime, advance_time};
 pub use cluster::{Cluster, Sizes};
 pub use continuous::{
-    Archive, ChangeFile, Replay, RestorePoint, Selection, abandon, standby_header, standby_position,
+    Archive, ChangeFile, Replay, RestorePoint, Selection, abandon, standby_position,
 };
 pub use file::{EXTENSION, Files, Flaw, Header, Space, Storage, Upload};
 pub use kinds::Kinds;
 pub use leased::leased_keys;
 pub use load::{Fence, Load, operations, patiently};
 pub use permissions::PermissionChanges;
-pub use restore::{MissingIndex, Plan, Restore, check_resumable};
+pub use restore::{MissingIndex, Plan, Restore, job};
 pub use schedule::{Schedule, Scheduler};
 pub use seal::sealed_keyspaces;
 pub use store::{ImportOptions, KEEP_PERSISTENT, import, import_with};

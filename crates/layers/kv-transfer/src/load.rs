@@ -8,6 +8,7 @@ use kv_router::{Answer, Call, TxnOp};
 use kv_task::{Attempts, Handle, StoreError as _, Transaction, answer, transact};
 use kv_types::op::{Key, Value};
 use kv_types::ring;
+use kv_types::txn::TxnWrite;
 use kv_types::values::{KeyOp, Op};
 
 use crate::cluster::{output, side_by_side};
@@ -216,7 +217,7 @@ impl Load {
         }
         let count: usize = chains.iter().map(Vec::len).sum();
         let write = |chain: Vec<Vec<TxnOp>>| async move {
-            for ops in chain {
+            for ops in chain.into_iter().map(gathered) {
                 fence_error(patiently(store, || commit(store, fence, &ops)).await?)?;
             }
             Ok(())
@@ -225,11 +226,34 @@ impl Load {
     }
 }
 
+/// The writes of different keys, with all puts and deletes in one step: a step costs more than a small write.
+fn gathered(ops: Vec<TxnOp>) -> Vec<TxnOp> {
+    let mut steps: Vec<TxnOp> = Vec::new();
+    let mut plain: Vec<TxnWrite> = Vec::with_capacity(ops.len());
+    for op in ops {
+        match op {
+            TxnOp::Put { key, value } => plain.push(TxnWrite { key, value: Some(value) }),
+            TxnOp::Delete { key } => plain.push(TxnWrite { key, value: None }),
+            op => steps.push(op),
+        }
+    }
+    if !plain.is_empty() {
+        steps.push(TxnOp::WriteAll(plain.into()));
+    }
+    steps
+}
+
 fn fence_error<E>(has_passed: bool) -> Result<(), Error<E>> {
     has_passed.then_some(()).ok_or(Error::Fenced)
 }
 
 impl Fence {
+    /// Locks the key, and returns whether it still holds the string.
+    pub(crate) async fn holds<S: Handle>(&self, txn: &Transaction<S>) -> Result<bool, S::Error> {
+        let found = txn.get(self.key.clone()).await?;
+        Ok(found.is_some_and(|found| found.value == Value::String(self.value.clone())))
+    }
+
     /// Sets or removes the key, if it still holds the string.
     ///
     /// # Errors
@@ -278,11 +302,10 @@ pub(crate) async fn commit<S: Handle>(
     ops: &[TxnOp],
 ) -> Result<bool, S::Error> {
     let write = |txn: Transaction<S>| async move {
-        if let Some(Fence { key, value }) = fence {
-            let found = txn.get(key.clone()).await?;
-            if found.is_none_or(|found| found.value != Value::String(value.clone())) {
-                return Ok(false);
-            }
+        if let Some(fence) = fence
+            && !fence.holds(&txn).await?
+        {
+            return Ok(false);
         }
         let typed = ops.iter().filter_map(|op| {
             if let TxnOp::Run { key, .. } = op { Some(key.clone()) } else { None }

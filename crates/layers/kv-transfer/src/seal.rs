@@ -3,9 +3,6 @@
 //! A *seal* is a setting of a keyspace that names one client session. The shards reject the writes of all others, so a
 //! stray client cannot make a standby differ from its source. A later run of the restore seals again, which also stops
 //! the earlier one. Without format version 4 or admin permission, a restore runs without seals.
-//!
-//! **What this leaves out:** eventual keyspaces, whose writes have no session, and the internal keyspaces, in which
-//! the nodes keep their own leases.
 
 use kv_router::{Call, CallError};
 use kv_task::{Handle, StoreError as _, answer, catalog};
@@ -16,14 +13,21 @@ use kv_types::level::FormatLevel;
 use kv_types::values::ErrorKind;
 
 use crate::Error;
-use crate::cluster::if_known;
+use crate::cluster::has_level;
 
 /// The seal of the session that sends it.
 pub(crate) const SEAL: Setting = Setting::Sealed(Some(0));
 
 pub(crate) async fn is_supported<S: Handle>(store: &S) -> Result<bool, S::Error> {
-    let levels = if_known(store.call(Call::Levels).await)?.map(answer::levels);
-    Ok(levels.is_some_and(|levels| levels.level >= FormatLevel::SEALS))
+    has_level(store, FormatLevel::SEALS).await
+}
+
+/// Returns whether clients cannot have written to a keyspace. The internal ones have no seal of their own.
+pub(crate) fn is_closed(catalog: &Catalog, name: &str) -> bool {
+    match catalog.named(holder(name)) {
+        Ok(keyspace) => keyspace.is_sealed() || keyspace.is_system(),
+        Err(_) => name != DEFAULT_NAME,
+    }
 }
 
 /// The names of the keyspaces that are being restored, or belong to a standby.
@@ -46,7 +50,7 @@ pub(crate) async fn seal<S: Handle>(store: &S, names: &[&str]) -> Result<(), Err
     let catalog: Catalog = catalog::keyspaces(store).await?.catalog;
     let change = |name: &&str| match (*name, catalog.named(holder(name))) {
         (DEFAULT_NAME, Err(_)) => Some(KeyspaceChange::Create(RESTORE_NAME.into(), vec![SEAL])),
-        (_, Ok(keyspace)) if !keyspace.id.is_eventual() && !SYSTEM_NAMES.contains(name) => {
+        (_, Ok(keyspace)) if !SYSTEM_NAMES.contains(name) => {
             Some(KeyspaceChange::Alter(keyspace.name.clone(), vec![SEAL]))
         }
         _ => None,
@@ -66,7 +70,12 @@ pub(crate) async fn unseal<S: Handle>(store: &S, names: &[&str]) -> Result<(), E
         DEFAULT_NAME => KeyspaceChange::Purge(RESTORE_NAME.into()),
         name => KeyspaceChange::Alter(name.into(), vec![Setting::Sealed(None)]),
     };
-    change_all(store, sealed.map(change).collect()).await
+    let mut changes: Vec<KeyspaceChange> = sealed.map(change).collect();
+    // Only the owner of its seal can purge it.
+    if changes.iter().any(|change| matches!(change, KeyspaceChange::Purge(_))) {
+        changes.insert(0, KeyspaceChange::Alter(RESTORE_NAME.into(), vec![SEAL]));
+    }
+    change_all(store, changes).await
 }
 
 fn holder(name: &str) -> &str {

@@ -18,7 +18,6 @@ use kv_types::wire::Refusal;
 
 use crate::Error;
 use crate::chain::Chain;
-use crate::clocks::SourceTime;
 use crate::cluster::{Cluster, if_known};
 use crate::file::{Entry, Files, Flaw, Header, SchemaItem, Space, Tally, Writer};
 use crate::leased::Omitted;
@@ -82,7 +81,8 @@ impl<'a, S: Handle> Backup<'a, S> {
             newest.map(|path| Chain::open(files, path)).transpose()?.filter(fits);
         let base: Option<Timestamp> = chain.as_ref().map(|chain| chain.header.at);
         (header.at, header.base) = (at, base);
-        let lag_ms: u64 = SourceTime::of(&cluster.store, at).await?.lag_ms;
+        let time = catalog::time(&cluster.store).await?;
+        let lag_ms = self.at.map_or_else(|| time.known_lag_ms(), |past| time.lag_at(past));
         header.schema.extend((lag_ms > 0).then_some(SchemaItem::Lag(lag_ms)));
         Ok(Attempt { header, cluster, base: chain })
     }

@@ -17,7 +17,8 @@ use kv_types::values::{
 };
 use kv_types::{codec, planted, ring};
 
-use crate::cluster::{Cluster, if_known, output};
+use crate::cluster::Cluster;
+use crate::mutants::Mutant;
 use crate::record::{Item, Record, quoted};
 use crate::{Error, moment};
 
@@ -133,10 +134,9 @@ impl<S: Handle> Value<'_, S> {
         reads: Vec<(Bytes, Op)>,
     ) -> Result<Vec<Output>, S::Error> {
         let inspection = Inspection::Elements(self.key.keyspace, reads);
-        let answer = if_known(
-            self.cluster.store.call(Call::Inspect(shard, self.at, inspection.into())).await,
-        )?;
-        let Some(Output::Values(results)) = answer.map(output::<S::Error>).transpose()? else {
+        let Some(Output::Values(results)) =
+            self.cluster.inspect(shard, self.at, inspection).await?
+        else {
             return Ok(Vec::new());
         };
         Ok(results.iter().map_while(|result| codec::decode(result.as_ref()?).ok()).collect())
@@ -258,6 +258,7 @@ impl<S: Handle> Value<'_, S> {
                     fields.iter().map(|it| (self.key.bytes.clone(), ttl(it))).collect(),
                 )
                 .await?;
+            planted!(Mutant::FieldExpiryLost, outputs.fill(Output::None));
         }
         for field in &fields[outputs.len().min(fields.len())..] {
             outputs.push(self.read(ttl(field)).await?);

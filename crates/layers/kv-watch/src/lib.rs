@@ -52,7 +52,12 @@ pub async fn set_feed<S: Store>(
     keyspace: KeyspaceId,
     feed: Option<Feed>,
 ) -> Result<bool, S::Error> {
-    let change = SchemaChange::Feed(keyspace, feed);
+    change_feed(store, SchemaChange::Feed(keyspace, feed)).await
+}
+
+/// [`set_feed`] for any change of a feed.
+#[doc(hidden)]
+pub async fn change_feed<S: Store>(store: &S, change: SchemaChange) -> Result<bool, S::Error> {
     change.check()?;
     answer::done(store.call(Call::ChangeKeyspace(KeyspaceChange::Schema(change))).await?).result?;
     let until: Instant = store.now() + FOLLOW_TIME;

@@ -3,8 +3,8 @@
 mod disk;
 mod follow;
 mod once;
-mod replay;
 mod restore;
+mod stages;
 mod take;
 mod verify;
 

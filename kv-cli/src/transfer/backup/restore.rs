@@ -1,26 +1,27 @@
 //! `kv restore`.
 
+use std::collections::BTreeMap;
 use std::io::Write;
 use std::path::PathBuf;
+use std::sync::Arc;
 
-use kv_client::indexes::Build;
-use kv_client::{ClientError, Timestamp};
-use kv_transfer::{
-    Chain, ChangeFile, Error, Files, Flaw, Header, PermissionChanges, Plan, Restore, RestorePoint,
-};
+use kv_client::{Bytes, ClientError, Timestamp};
+use kv_transfer::job::{Event, Existing, Job, Mode, Outcome, Request, Source, Stage};
+use kv_transfer::{ChangeFile, Error, Files, Flaw, Plan, RestorePoint};
 use kv_types::access::Right;
 use kv_types::keyspace::{DEFAULT_NAME, SYSTEM_NAMES};
+use kv_types::{lease, revision};
 use serde_json::json;
 
 use super::disk::{is_directory, source};
-use super::replay;
+use super::follow::follow;
+use super::stages::Stages;
 use crate::args::RestoreArgs;
 use crate::at::At;
 use crate::exit::ExitCode;
 use crate::failure::Failure;
 use crate::output::{counted, warn};
 use crate::preflight::Permissions;
-use crate::progress;
 use crate::session::Session;
 
 /// Restores a backup, or the newest one in a directory.
@@ -38,98 +39,121 @@ pub(crate) fn restore(
             ),
         );
     }
-    let Some(mut path): Option<PathBuf> = args.path.clone() else {
-        return replay::promote_without_backups(session, args, out);
+    let files: Arc<dyn Files> = match &args.path {
+        Some(path) => source(path)?,
+        None => Arc::new(BTreeMap::<PathBuf, Bytes>::new()),
     };
-    let files: &dyn Files = &*source(&path)?;
-    let alone = |Flaw(what): Flaw| {
-        let next: &str = "If the backups are lost too, leave out their location to promote the standby as it is.";
-        Failure::Mistyped { what, next: Some(next.into()) }
+    let request = request(args, source_of(session, args, &*files)?);
+    let client = &session.client;
+    let cluster = session.cluster();
+    let stages = Stages::default();
+    let observer = |event: Event<'_>| stages.show(session, event);
+    let mut job = match client.wait(Job::open(&cluster, &*files, &request, &observer)) {
+        Err(Error::Flaw(flaw)) if args.source_lost => return Err(backups_lost(flaw)),
+        job => job?,
+    };
+    let permissions = Permissions::fetch(session)?;
+    check_permissions(&permissions, job.plan())?;
+    job.is_admin = permissions.check_keyspace(Right::Admin, lease::KEYSPACE).is_ok();
+    job.may_define_default_tables = permissions.check_keyspace(Right::Admin, DEFAULT_NAME).is_ok();
+    await_first_upgrade(session);
+    client.wait(job.load()).map_err(|error| explain(error, job.has_written(), &stages))?;
+    let unfinished = |error| explain(error, true, &stages);
+    if args.follow {
+        return follow(session, args, (job, &stages), out)?.map_err(unfinished);
+    }
+    let outcome = client.wait(job.finish()).map_err(unfinished)?;
+    if outcome.expired_count > 0 {
+        let mut text =
+            format!("skipped {} whose TTL has run out", counted(outcome.expired_count, "key"));
+        if job.header().source_time().lag_ms == 0 && args.source_lag.is_none() {
+            text += ". If 0.4.0 or earlier took this backup after an outage, restore it again with --resume and \
+                     --source-lag";
+        }
+        warn(session, &text);
+    }
+    report(session, job.plan(), &job.header().time(), outcome, out)
+}
+
+fn source_of(session: &Session, args: &RestoreArgs, files: &dyn Files) -> Result<Source, Failure> {
+    let Some(path) = args.path.clone() else {
+        if args.at.is_some() {
+            return Err(Failure::Usage("--at needs the location of the backups".into()));
+        }
+        return Ok(Source::Lost);
     };
     if is_directory(&path) {
-        let until: Timestamp = match args.at {
-            None => Timestamp::MAX,
-            Some(At::Version(version)) => version,
+        let until: Option<Timestamp> = match args.at {
+            None => None,
+            Some(At::Version(version)) => Some(version),
             Some(time) => {
                 let newest = RestorePoint::find(files, &path, Timestamp::MAX).ok();
-                let newest: Timestamp = newest.map(|it| it.header.at).unwrap_or_default();
-                ChangeFile::cluster_time(files, &path, time.in_backup(session, newest)?)?
+                let newest = newest.map(|point| point.header.at).unwrap_or_default();
+                Some(ChangeFile::cluster_time(files, &path, time.in_backup(session, newest)?)?)
             }
         };
-        let found = RestorePoint::find(files, &path, until);
-        let mut point = if args.source_lost { found.map_err(alone)? } else { found? };
-        point.source_lag_ms = args.source_lag.unwrap_or(0);
-        // An interrupted restore must be resumed in the same way, even if its latest point is now a full backup.
-        if args.follow
-            || args.promote
-            || !point.changes.is_empty()
-            || replay::is_continuous(files, &path)?
-        {
-            return replay::run(session, args, files, point, out);
-        }
-        path = point.base;
+        Ok(Source::Directory(path, until))
     } else if args.source_lost && !path.exists() && !kv_bucket::is_url(&path) {
-        return Err(alone(Flaw::of(&path, "it does not exist")));
+        Err(backups_lost(Flaw::of(&path, "it does not exist")))
     } else if args.at.is_some() || args.follow || args.promote {
-        return Err(Failure::Usage(format!(
+        Err(Failure::Usage(format!(
             "{} is not a backup directory, which --at, --follow and --promote need",
             crate::notation::path(&path)
-        )));
+        )))
+    } else {
+        Ok(Source::File(path))
     }
-    let (client, cluster) = (&session.client, session.cluster());
-    let chain = Chain::open(files, &path)?;
-    let ((plan, differences), time) = (plan(session, args, &chain.header)?, chain.header.time());
-    let header: Header = chain.header.clone();
-    let bar = progress::bar(session.style.format, "records checked", None);
-    let mut restore =
-        client.wait(Restore::check(&cluster, (chain, &plan), args.resume, || bar.inc(1)))?;
-    let (keys, records) = (restore.key_count - restore.expired_count, bar.position());
-    drop(bar);
-    // Write access is enough to restore the keys of the default keyspace, but not to define its tables.
-    if plan.spaces.values().all(|space| space.name == DEFAULT_NAME)
-        && restore.table_count() > 0
-        && Permissions::fetch(session)?.check_keyspace(Right::Admin, DEFAULT_NAME).is_err()
-    {
-        warn(
-            session,
-            "SQL tables are not restored, because that needs admin access to the keyspace",
-        );
-        restore.skip_tables();
+}
+
+fn request(args: &RestoreArgs, source: Source) -> Request {
+    let mut request = Request::new(source, Mode::Restore);
+    if args.follow {
+        request.mode = Mode::Follow;
+    } else if args.promote {
+        request.mode = Mode::Promote { waits_for_source: !args.source_lost };
     }
-    if args.resume && !args.overwrite {
-        session.remark("comparing the existing keys with the backup");
-        client.wait(kv_transfer::check_resumable(&cluster, Chain::open(files, &path)?, &plan))?;
+    if args.overwrite {
+        request.existing = Existing::Overwrite;
+    } else if args.resume {
+        request.existing = Existing::Resume;
     }
-    client.wait(replay::pass_source_time(session, args, &header))?;
-    client.wait(restore.seal(args.resume))?;
-    let bar = progress::bar(session.style.format, "records", Some(records));
-    client.wait(restore.write(files, &path, |count| bar.inc(count))).map_err(|cause| {
-        Failure::Partly {
-            cause: Box::new(cause.into()),
-            done: counted(bar.position(), "record"),
-            next: "Keep clients disconnected, and restore the same backup with --resume, or cancel with --abandon.",
-        }
-    })?;
-    drop(bar);
-    add_indexes_and_users(session, &restore, &plan, &counted(records, "record"))?;
-    client.wait(restore.finish()).map_err(|cause| {
-        Failure::from(cause)
-            .after("the whole restore", "To let clients write, run 'kv restore --abandon'.")
-    })?;
-    if restore.expired_count > 0 {
-        let may_have_lagged = header.source_time().lag_ms == 0 && args.source_lag.is_none();
-        let hint = ". If 0.4.0 or earlier took this backup after an outage, restore it again with --resume and \
-                    --source-lag";
-        let keys = counted(restore.expired_count, "key");
-        warn(
-            session,
-            &format!(
-                "skipped {keys} whose TTL has run out{}",
-                if may_have_lagged { hint } else { "" }
-            ),
-        );
+    request.only = args.only.clone();
+    request.into = args.into.clone();
+    request.allows_wider_access = args.allow_wider_access;
+    request.forces_time = args.force;
+    request.source_lag_ms = args.source_lag.unwrap_or(0);
+    request
+}
+
+fn backups_lost(Flaw(what): Flaw) -> Failure {
+    let next =
+        "If the backups are lost too, leave out their location to promote the standby as it is.";
+    Failure::Mistyped { what, next: Some(next.into()) }
+}
+
+/// Adds to an error what was changed, and how to go on.
+fn explain(error: Error<ClientError>, has_written: bool, stages: &Stages) -> Failure {
+    let cause: Failure = match error {
+        Error::Fenced => Failure::Dropped {
+            what: "another 'kv restore' has taken over".into(),
+            code: ExitCode::No,
+        },
+        error => error.into(),
+    };
+    let state = stages.state();
+    let records = counted(state.loaded_count, "record");
+    match state.stage {
+        _ if !has_written => cause,
+        Some(Stage::Opening) => cause.after("the whole restore", "To let clients write, run 'kv restore --abandon'."),
+        Some(Stage::Indexing) => cause.after(
+            records,
+            "All keys were restored. To finish the indexes and users, run the command again with --resume.",
+        ),
+        _ => cause.after(
+            format!("up to {records}"),
+            "Keep clients disconnected, and run the command again with --resume, or cancel with --abandon.",
+        ),
     }
-    report(session, (&plan, differences), &time, (Some(keys), restore.table_count()), out)
 }
 
 /// `kv restore --abandon`.
@@ -146,81 +170,14 @@ pub(crate) fn abandon(session: &Session, out: &mut dyn Write) -> Result<ExitCode
     session.style.print(&text, &json!({ "abandoned": names }), out)
 }
 
-/// The parts to restore, and how the permissions will differ from those in the backup. *Nothing is changed.*
-pub(super) fn plan(
+fn report(
     session: &Session,
-    args: &RestoreArgs,
-    header: &Header,
-) -> Result<(Plan, Vec<String>), Failure> {
-    let mut plan = Plan::of::<ClientError>(header, args.only.as_deref(), args.into.as_deref())?;
-    plan.source_lag_ms = args.source_lag.unwrap_or(0);
-    check_permissions(session, &plan)?;
-    await_first_upgrade(session);
-    if plan.spaces.values().any(|space| space.name == kv_types::revision::KEYSPACE) {
-        // The restore records a compaction.
-        Permissions::fetch(session)?.check_keyspace(Right::Admin, kv_types::lease::KEYSPACE)?;
-    }
-    let differences: Vec<String> =
-        session.client.wait(compare_permissions(session, args, header, &plan))?;
-    Ok((plan, differences))
-}
-
-/// How the permissions here differ from those in the backup. Wider ones are an error unless the user accepts them.
-pub(super) async fn compare_permissions(
-    session: &Session,
-    args: &RestoreArgs,
-    header: &Header,
     plan: &Plan,
-) -> Result<Vec<String>, Error<ClientError>> {
-    let PermissionChanges { wider, other, .. } =
-        PermissionChanges::of(&session.cluster().store, header, plan).await?;
-    if !wider.is_empty() && !args.allow_wider_access {
-        let what: String = format!("the restore would widen access: {}", wider.join("; "));
-        let next: &str =
-            "Revoke these permissions first, or accept them with --allow-wider-access.";
-        return Err(Error::Refused(crate::notation::escaped(&what).to_string(), Some(next.into())));
-    }
-    Ok([wider, other].concat())
-}
-
-pub(super) fn add_indexes_and_users(
-    session: &Session,
-    restore: &Restore<'_, kv_client::Client>,
-    plan: &Plan,
-    done: &str,
-) -> Result<(), Failure> {
-    let (client, cluster) = (&session.client, session.cluster());
-    for index in &restore.indexes {
-        let create = |on_progress: &mut dyn FnMut(&Build)| {
-            client.wait(index.create(&cluster.store, on_progress))
-        };
-        let warning: Option<String> =
-            crate::indexes::build(session, create).map_err(|cause| Failure::Partly {
-                cause: Box::new(cause),
-                done: done.into(),
-                next: "All keys were restored. To finish the indexes, restore the same backup with \
-                   --resume.",
-            })?;
-        warning.inspect(|warning| warn(session, warning));
-    }
-    // Users come last, so that no program logs in to half of its data.
-    plan.users.clone().map(|users| client.change_access(users)).transpose().map_err(|cause| {
-        Failure::Partly {
-            cause: Box::new(cause.into()),
-            done: done.into(),
-            next: "All keys were restored. To finish the users, restore the same backup with --resume.",
-        }
-    })?;
-    Ok(())
-}
-
-pub(super) fn report(
-    session: &Session,
-    (plan, differences): (&Plan, Vec<String>),
     time: &str,
-    (keys, table_count): (Option<u64>, u64),
+    outcome: Outcome,
     out: &mut dyn Write,
 ) -> Result<ExitCode, Failure> {
+    let Outcome { key_count: keys, table_count, permission_changes: differences, .. } = outcome;
     // The restore has succeeded, even if the time cannot be read.
     _ = crate::time::warn_of_lag(session);
     for difference in &differences {
@@ -259,11 +216,15 @@ fn await_first_upgrade(session: &Session) {
 }
 
 /// Checks that the user may write each keyspace, and create it or change its settings.
-fn check_permissions(session: &Session, plan: &Plan) -> Result<(), Failure> {
-    let permissions = Permissions::fetch(session)?;
+fn check_permissions(permissions: &Permissions, plan: &Plan) -> Result<(), Failure> {
     // A grant cannot name a keyspace that does not exist, so only an administrator passes for a new one.
     plan.spaces.values().try_for_each(|space| {
         let right: Right = if space.name == DEFAULT_NAME { Right::Write } else { Right::Admin };
-        permissions.check_keyspace(right, &space.name)
+        permissions.check_keyspace(right, &space.name)?;
+        if space.name == revision::KEYSPACE {
+            // The restore records a compaction.
+            permissions.check_keyspace(Right::Admin, lease::KEYSPACE)?;
+        }
+        Ok(())
     })
 }

@@ -25,8 +25,8 @@ enum Target<'a> {
     File(&'a Path),
     /// Standard output.
     Pipe,
-    /// A directory, the backup in it to build on, and whether a schedule writes there too.
-    Directory(&'a Path, Option<PathBuf>, bool),
+    /// A directory, the backup in it to build on, and all its backups.
+    Directory(&'a Path, Option<PathBuf>, Shelf),
 }
 
 impl<'a> Target<'a> {
@@ -56,22 +56,22 @@ impl<'a> Target<'a> {
         if shelf.backups.iter().any(|(_, header)| header.cluster != cluster) {
             return refuse("contains backups of another cluster; specify a different directory");
         }
-        let has_schedule: bool = shelf.has_schedule();
-        Ok(Self::Directory(path, if is_full { None } else { shelf.newest()? }, has_schedule))
+        let newest = if is_full { None } else { shelf.clone().newest()? };
+        Ok(Self::Directory(path, newest, shelf))
     }
 
     fn newest(&self) -> Option<&Path> {
         if let Self::Directory(_, newest, _) = self { newest.as_deref() } else { None }
     }
 
-    fn path(&self, header: &Header) -> PathBuf {
-        match self {
+    fn path(&self, storage: &dyn Storage, header: &Header) -> Result<PathBuf, Failure> {
+        Ok(match self {
             Self::File(path) => path.to_path_buf(),
             Self::Pipe => "-".into(),
-            // Retention takes a plain name for that of a scheduled backup of an earlier release.
-            Self::Directory(directory, _, true) => directory.join(header.file_name_by("manual")),
-            Self::Directory(directory, ..) => directory.join(header.file_name()),
-        }
+            Self::Directory(directory, _, shelf) => {
+                directory.join(shelf.name_for(storage, directory, header)?)
+            }
+        })
     }
 }
 
@@ -105,6 +105,7 @@ fn take_into(
             &format!("the backup has all keyspaces and users, not only '{name}'; {advice}"),
         );
     }
+    crate::time::warn_of_lead(session, &crate::time::fetch(session)?);
     let at = args.at.map(|at| at.in_cluster(session)).transpose()?;
     if let Some(time) = crate::status::standby_position(session).map(crate::at::shown) {
         let lacks: &str =
@@ -146,7 +147,7 @@ fn write(
     out: &mut dyn Write,
 ) -> Result<ExitCode, Failure> {
     let header: Header = attempt.header.clone();
-    let (path, at) = (target.path(&header), header.at);
+    let (path, at) = (target.path(storage, &header)?, header.at);
     let save = |file: &mut dyn Write| -> Result<[u64; 3], Failure> {
         let bar = progress::bar(session.style.format, "keys", None);
         Ok(session.client.wait(attempt.save(file, |count| bar.inc(count)))?)

@@ -4,8 +4,7 @@ use std::io::Write;
 use std::path::{Path, PathBuf};
 
 use console::style;
-use kv_transfer::{Archive, Chain, ChangeFile, Files, Flaw, Header, Shelf};
-use kv_types::id::Timestamp;
+use kv_transfer::{Archive, Chain, Files, Flaw, Shelf};
 use kv_types::keyspace::SYSTEM_NAMES;
 use serde_json::json;
 
@@ -24,17 +23,16 @@ pub(crate) fn verify(
 ) -> Result<ExitCode, Failure> {
     let (mut files, mut flaws): (Vec<PathBuf>, Vec<Flaw>) = (vec![path.to_owned()], Vec::new());
     let source: &dyn Files = &*source(path)?;
-    let mut oldest: Option<Header> = None;
     if is_directory(path) {
         let shelf = Shelf::of(source, path)?;
-        oldest = shelf.backups.first().map(|(_, header)| header.clone());
         (files, flaws) = (shelf.backups.into_iter().map(|it| it.0).collect(), shelf.flaws);
     }
     if files.is_empty() && flaws.is_empty() {
         flaws.push(Flaw::of(path, "the directory contains no .kvb files"));
     }
     let mut is_whole = true;
-    let changes = oldest.iter().filter_map(|oldest| read_changes(source, path, oldest).transpose());
+    let changes = is_directory(path).then_some(path).into_iter();
+    let changes = changes.filter_map(|path| read_changes(session, source, path).transpose());
     for result in files
         .iter()
         .map(|file| read(session, source, file))
@@ -81,26 +79,20 @@ fn read(
     ))
 }
 
-/// The same for the change files after the `oldest` backup; none if there are none.
+/// The same for the change files of a directory; none if there are none.
 fn read_changes(
+    session: &Session,
     source: &dyn Files,
     directory: &Path,
-    oldest: &Header,
 ) -> Result<Option<(String, serde_json::Value)>, Flaw> {
-    // Continuous backup may have been turned on later.
-    let starts = ChangeFile::list(source, directory, oldest.at)?.into_iter().map(|file| file.from);
-    let Some(first) = starts.min() else { return Ok(None) };
-    let backups = Shelf::of(source, directory)?.backups.into_iter().map(|(_, header)| header.at);
-    let start: Timestamp = backups.filter(|at| *at >= first).min().unwrap_or(oldest.at);
-    let files: Vec<ChangeFile> = ChangeFile::between(source, directory, start, Timestamp::MAX)?;
-    files.iter().try_for_each(|file| file.verify(source, oldest.cluster).map(drop))?;
-    // Intact files may still not fit together, so the newest point is planned as a restore would.
-    Archive::open(source, directory)?.find_intact(source, Timestamp::MAX)?;
-    let [from, to] = [start, files.last().map_or(start, |last| last.to)].map(crate::at::shown);
+    let bar = progress::bar(session.style.format, "change files checked", None);
+    let verified = Archive::open(source, directory)?.verify_changes(source, || bar.inc(1))?;
+    let Some((count, points)) = verified else { return Ok(None) };
+    let [from, to] = points.map(crate::at::shown);
     let text: String = format!(
         "{}  {} with restore points from {from} to {to}",
         style("ok").green(),
-        counted(files.len() as u64, "change file")
+        counted(count as u64, "change file")
     );
-    Ok(Some((text, json!({ "ok": true, "change_files": files.len(), "from": from, "time": to }))))
+    Ok(Some((text, json!({ "ok": true, "change_files": count, "from": from, "time": to }))))
 }

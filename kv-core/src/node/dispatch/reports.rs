@@ -192,7 +192,7 @@ fn feed_holdup(core: &Core) -> Option<Holdup> {
                 .part
                 .writes
                 .iter()
-                .any(|write| schema.feed(write.target().keyspace).is_some());
+                .any(|write| schema.records_changes(write.target().keyspace));
             has_feed.then_some((doubt.since, *txn, *shard, prepared.anchor))
         })
     });

@@ -83,7 +83,9 @@ impl Node {
             }
             ClientRequest::Inspect { shard, epoch, at, inspection } => {
                 let keys: KeyRange = inspection.keys();
-                if let Inspection::RandomFields { key, .. } = &*inspection {
+                if let Inspection::RandomFields { key, .. } | Inspection::Patch { key, .. } =
+                    &*inspection
+                {
                     self.core.check_placement(shard, epoch, key)?;
                 } else {
                     self.core.check_range(shard, epoch, &keys)?;

@@ -119,6 +119,9 @@ impl Eventual {
                 };
                 let write = write.filter(|(_, ticket)| subject.is_update() && is_valid(*ticket));
                 if epoch >= catalog.ring.epoch && write.is_some() == subject.is_update() {
+                    if let Some((origin, _)) = &write {
+                        catalog.check_unsealed_eventual(keyspace, origin.client)?;
+                    }
                     return self.begin_work(core, handle, keyspace, subject, write);
                 }
                 let placement = Placement {

@@ -201,12 +201,13 @@ impl Core {
     ) -> Result<(), Refusal> {
         planted!(SealIgnoresTransactions, return Ok(()));
         let Some(Summary { catalog, .. }) = self.summary(shard) else { return Ok(()) };
-        let keyspace_of =
-            |write: &TxnWrite| write.key.keyspace.scripted().unwrap_or(write.key.keyspace);
+        if catalog.keyspaces.iter().all(|keyspace| !keyspace.is_sealed()) {
+            return Ok(());
+        }
         let checked = part
             .writes
             .iter()
-            .try_for_each(|write| catalog.check_unsealed(keyspace_of(write), session));
+            .try_for_each(|write| catalog.check_unsealed(&write.target(), session));
         checked.map_err(|error| self.as_leader(shard, error.into()))
     }
 

@@ -158,6 +158,7 @@ fn classify(call: &Call) -> (CallKind, Vec<&Key>) {
             TxnOp::Put { key, .. } | TxnOp::Delete { key } | TxnOp::Remove { key } => {
                 (true, vec![key])
             }
+            TxnOp::WriteAll(writes) => (true, writes.iter().map(|write| &write.key).collect()),
             TxnOp::Run { key, ops } => (ops.iter().any(|op| op.is_update()), vec![key]),
             TxnOp::Lock { keys, .. } | TxnOp::Prefetch { keys } => (false, keys.iter().collect()),
             op => (*op == TxnOp::Commit, Vec::new()),

@@ -238,6 +238,7 @@ fn invalidate(call: &mut Call, rng: &mut Rng) {
                 | TxnOp::Prefetch { .. }
                 | TxnOp::Select(_)
                 | TxnOp::Lock { .. }
+                | TxnOp::WriteAll(_)
                 | TxnOp::IgnoreExpiry(_)
                 | TxnOp::Remove { .. },
             ..

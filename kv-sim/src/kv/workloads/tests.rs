@@ -95,6 +95,7 @@ impl Serial {
                 | TxnOp::Select(_)
                 | TxnOp::Lock { .. }
                 | TxnOp::Prefetch { .. }
+                | TxnOp::WriteAll(_)
                 | TxnOp::IgnoreExpiry(_)
                 | TxnOp::Remove { .. } => {
                     unreachable!("these keys hold plain strings")

@@ -17,12 +17,18 @@ impl Router {
     pub fn call_as(
         &mut self,
         now: Instant,
-        call: Call,
+        mut call: Call,
         deadline: Instant,
         caller: Caller,
     ) -> CallId {
         self.now = self.now.max(now);
         self.ahead.forget_old(self.now);
+        // Only the router knows the number by which nodes recognize its writes to eventual keyspaces.
+        if let Call::ChangeKeyspace(change) = &mut call {
+            for owner in change.seal_owners() {
+                *owner = *self.homes.client.get_or_insert_with(|| self.rng.next_u64());
+            }
+        }
         let settle_at = self.settle_at(&call, deadline);
         let is_rejected: bool = self.has_stopped_writing && writes_or_locks(&call);
         let job = Job::new(Goal::User(call), deadline);

@@ -109,6 +109,7 @@ impl Router {
             TxnOp::Discard => self.discard(handle, Ok(Answer::RolledBack)),
             TxnOp::IgnoreExpiry(ignores) => self.ignore_expiry(handle, ignores),
             TxnOp::Remove { key } => self.remove(handle, key),
+            TxnOp::WriteAll(_) => self.buffer_all(handle, &op),
             TxnOp::Commit => self.commit(handle),
             TxnOp::Rollback => {
                 self.roll_back(handle);
@@ -123,6 +124,14 @@ impl Router {
             return;
         };
         match txn.write(key, value) {
+            Ok(()) => self.end_call(handle, Ok(Answer::Buffered)),
+            Err(error) => self.fail(handle, error),
+        }
+    }
+
+    fn buffer_all(&mut self, handle: TxnHandle, op: &TxnOp) {
+        let Some(txn) = self.txns.get_mut(&handle) else { return };
+        match txn.add(op) {
             Ok(()) => self.end_call(handle, Ok(Answer::Buffered)),
             Err(error) => self.fail(handle, error),
         }

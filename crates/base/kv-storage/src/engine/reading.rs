@@ -234,7 +234,8 @@ impl Engine {
         let shard = self.state.shards.get(&read.shard);
         let oldest = shard.map_or(Timestamp(0), |shard| shard.oldest(&read.query));
         // A keyspace that was dropped since the node took the read has no newest state either: sweeps take it apart.
-        let is_gone: bool = read.timestamp < oldest || oldest == Timestamp::MAX;
+        let is_gone: bool =
+            read.query.oldest_read(read.timestamp) < oldest || oldest == Timestamp::MAX;
         // A feed has a floor of its own.
         if is_gone && !matches!(read.query, Query::Changes(_)) {
             return Err(ReadError::TooOld { oldest });

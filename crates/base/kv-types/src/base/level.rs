@@ -61,7 +61,9 @@ impl FormatLevel {
     pub const ATTACHMENTS: Self = Self(4);
     /// Keyspaces that only a restore may write.
     pub const SEALS: Self = Self(4);
-    /// Reads of many small collections in one request.
+    /// Change feeds that only continuous backup reads.
+    pub const BACKUP_FEEDS: Self = Self(4);
+    /// Reads of many keys or small collections in one request, and of the changes of a large value.
     pub const BULK_READS: Self = Self(4);
     /// The level at which a transaction can give a new value its default TTL before the commit.
     pub const EARLY_DEFAULT_TTL: Self = Self(4);

@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 use crate::codec;
 use crate::eventual::{Cells, Probe, Span, Sum};
 use crate::feed::Changes;
+use crate::feed::Position;
 use crate::id::{KeyspaceId, Timestamp};
 use crate::level::FormatLevel;
 use crate::op::{Found, Key, KeyRange, Page};
@@ -106,27 +107,52 @@ pub enum Inspection {
     /// result is an encoded `Output`. The shard stops at a read that fails, or when it has done enough. Since protocol
     /// 12.
     Elements(KeyspaceId, Vec<(Bytes, Op)>),
+    /// A page of the keys that have changed from a position up to the timestamp, by the keyspace's feed or backup feed,
+    /// and the position of the next page (`Bytes`, encoded). A key may repeat. Since protocol 12.
+    ChangedKeys(KeyspaceId, Position),
+    /// The version and [`Head`](crate::values::Head) of keys on this shard, if they exist (`Bytes`, encoded). The shard
+    /// stops when it has done enough, but not before the first key. Since protocol 12.
+    Heads {
+        /// The keyspace.
+        keyspace: KeyspaceId,
+        /// The keys.
+        keys: Vec<Bytes>,
+        /// The largest string that a head includes.
+        string_bytes_max: u32,
+    },
+    /// The [`Patch`](crate::values::Patch) that leads from an earlier state of a key to its state at the timestamp
+    /// (`Bytes`, encoded; `None` if the key cannot be patched). Since protocol 12.
+    Patch {
+        /// The key.
+        key: Key,
+        /// The time of the earlier state.
+        since: Timestamp,
+    },
 }
 
 impl Inspection {
     /// The keys on which the answer depends.
     pub fn keys(&self) -> KeyRange {
         match self {
-            Self::KeyCount(id) | Self::KeyAt(id, _) => KeyRange::from(..).within(*id),
-            Self::StringCount(range) => range.clone(),
-            Self::Elements(keyspace, reads) => {
-                let keys = reads.iter().map(|(key, _)| key);
-                let first = keys.clone().min().cloned().unwrap_or_default();
-                let end: Vec<u8> = [keys.max().map_or(&[][..], |last| last), &[0]].concat();
-                let key = |bytes| Key { keyspace: *keyspace, bytes };
-                KeyRange { start: key(first), end: Some(key(end.into())) }
+            Self::KeyCount(id) | Self::KeyAt(id, _) | Self::ChangedKeys(id, _) => {
+                KeyRange::from(..).within(*id)
             }
-            Self::RandomFields { key, .. } => {
-                let end = Key { bytes: [&key.bytes[..], &[0]].concat().into(), ..*key };
-                KeyRange { start: key.clone(), end: Some(end) }
+            Self::StringCount(range) => range.clone(),
+            Self::Elements(keyspace, reads) => span(*keyspace, reads.iter().map(|(key, _)| key)),
+            Self::Heads { keyspace, keys, .. } => span(*keyspace, keys.iter()),
+            Self::RandomFields { key, .. } | Self::Patch { key, .. } => {
+                span(key.keyspace, core::slice::from_ref(&key.bytes).iter())
             }
         }
     }
+}
+
+/// The smallest range that has all of these keys.
+fn span<'a>(keyspace: KeyspaceId, keys: impl Iterator<Item = &'a Bytes> + Clone) -> KeyRange {
+    let first = keys.clone().min().cloned().unwrap_or_default();
+    let end: Vec<u8> = [keys.max().map_or(&[][..], |last| last), &[0]].concat();
+    let key = |bytes| Key { keyspace, bytes };
+    KeyRange { start: key(first), end: Some(key(end.into())) }
 }
 
 /// The most keys of a batched read.

@@ -1,5 +1,6 @@
 //! The rows of [feeds](crate::feed): their making, their floors, and their reading.
 
+use alloc::collections::BTreeMap;
 use alloc::format;
 use alloc::vec::Vec;
 
@@ -18,7 +19,7 @@ use crate::index::Schema;
 use crate::op::{Key, KeyRange, PageLimit};
 use crate::read::Answer;
 use crate::txn::Prepared;
-use crate::values::{Datum, ErrorKind, Saved, ValueError};
+use crate::values::{Datum, ErrorKind, Output, Saved, ValueError};
 
 /// The rows that an answer passes, whether they are of its range or not. A reader holds a page of each shard.
 const PAGE: PageLimit = PageLimit { rows: 1_000, bytes: 64 * 1024 };
@@ -71,15 +72,35 @@ impl Derived {
 
     /// Follows the feeds of a newer schema. A new one has missed all writes up to `newest`.
     pub(super) fn follow_feeds(&mut self, schema: &Schema, newest: Timestamp, gaps: &Gaps) {
-        let state = |(rows, keyspace, feed): (KeyspaceId, KeyspaceId, Feed)| {
-            let old: Option<&FeedState> = self.feeds.get(&keyspace).filter(|old| old.rows == rows);
-            let first: Timestamp =
-                if planted!(FeedFromTheBeginning) { Timestamp(0) } else { newest };
+        let state = |place: KeyspaceId, rows: KeyspaceId, feed: Feed| {
+            let old: Option<&FeedState> = self.feeds.get(&place).filter(|old| old.rows == rows);
+            let mut first = newest;
+            planted!(FeedFromTheBeginning, first = Timestamp(0));
             let (least_floor, row_count) =
                 old.map_or((first, 0), |old| (old.floor(newest, gaps), old.row_count));
-            (keyspace, FeedState { rows, feed, least_floor, row_count })
+            FeedState { rows, feed, least_floor, row_count }
         };
-        self.feeds = schema.feeds().map(state).collect();
+        let mut feeds: BTreeMap<KeyspaceId, FeedState> = BTreeMap::new();
+        for (rows, keyspace) in schema.backup_feeds() {
+            let feed = schema.feed(keyspace).unwrap_or(Feed::OF_BACKUPS);
+            feeds.insert(keyspace, state(keyspace, rows, feed));
+        }
+        for (id, keyspace, feed) in schema.feeds() {
+            let place = if feeds.contains_key(&keyspace) { id } else { keyspace };
+            feeds.insert(place, state(place, id, feed));
+        }
+        self.feeds = feeds;
+    }
+
+    /// The feed of a keyspace as watchers may read it. Rows from the time of a backup feed may merge several commands.
+    fn watchable(&self, keyspace: KeyspaceId) -> Option<FeedState> {
+        let mut state: FeedState = *self.feeds.get(&keyspace)?;
+        planted!(BackupFeedWatched, return Some(state));
+        let (id, ..) = self.schema.feeds().find(|(_, of, _)| *of == keyspace)?;
+        if let Some(own) = self.feeds.get(&id) {
+            state.least_floor = state.least_floor.max(own.least_floor);
+        }
+        Some(state)
     }
 }
 
@@ -95,6 +116,12 @@ impl<V: ReadView> Writer<'_, V> {
         // The removal of a missing key writes a tombstone, and is no change.
         let state = self.ledger.derived.feeds.get_mut(&key.keyspace);
         let Some(state) = state.filter(|_| !operations.is_empty()) else { return };
+        planted!(
+            FeedHasOneKeyPerCommit,
+            if !self.batch.writes.is_empty() {
+                return;
+            }
+        );
         state.row_count += 1;
         let (keyspace, mut has_values): (KeyspaceId, bool) = (state.rows, state.feed.has_values);
         planted!(KeysOnlyFeedHasValues, has_values = true);
@@ -129,7 +156,7 @@ impl Machine {
         question: &Question,
     ) -> Result<Answer, V::Error> {
         let Question { range, from, until, wants_values } = question;
-        let Some(state) = self.ledger.derived.feeds.get(&range.start.keyspace) else {
+        let Some(state) = self.ledger.derived.watchable(range.start.keyspace) else {
             return Ok(Answer::Refused(Feed::missing()));
         };
         if from.mark() < state.floor(self.newest, &self.ledger.gaps) && !planted!(FloorUnchecked) {
@@ -164,6 +191,33 @@ impl Machine {
             next.map_or((last, end), |next| (Position::of_row(next.bytes), End::Page));
         planted!(PageSkipsChange, next.key = [&next.key[..], &[0]].concat().into());
         Ok(Answer::Changes(Changes { changes, next, end }.into()))
+    }
+
+    /// Answers [`Inspection::ChangedKeys`](crate::read::Inspection). The caller has waited for all writes up to `at`.
+    pub(super) fn changed_keys<V: ReadView>(
+        &self,
+        view: &V,
+        keyspace: KeyspaceId,
+        from: &Position,
+        at: Timestamp,
+    ) -> Result<Result<Output, ValueError>, V::Error> {
+        let Some(state) = self.ledger.derived.feeds.get(&keyspace) else {
+            return Ok(Err(Feed::missing()));
+        };
+        if from.mark() < state.floor(self.newest, &self.ledger.gaps) {
+            return Ok(Err(too_old(from.mark())));
+        }
+        let last = Position::behind(at);
+        let row = |position: &Position| Key { keyspace: state.rows, bytes: position.row() };
+        let mut page = StoredPage::default();
+        if *from < last {
+            let range = KeyRange { start: row(from), end: Some(row(&last)) };
+            page = view.page(&range, Timestamp::MAX, PAGE)?;
+        }
+        let keys: Vec<Bytes> =
+            page.rows.into_iter().map(|(row, ..)| Position::of_row(row.bytes).key).collect();
+        let next = page.next.map_or(last, |next| Position::of_row(next.bytes));
+        Ok(Ok(Output::Bytes(codec::encode(&(keys, next)).into())))
     }
 
     /// The timestamp up to which the applied state has all changes of a range.

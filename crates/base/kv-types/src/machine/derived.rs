@@ -36,6 +36,9 @@ pub struct Derived {
     pub(super) dropped: BTreeMap<u32, Bytes>,
     turn: u8,
     /// The feeds, by the keyspaces of their keys.
+    ///
+    /// A feed that was turned on over a backup feed has a second entry, under its own id. That has no rows, and holds
+    /// only the floor for watchers.
     pub(super) feeds: BTreeMap<KeyspaceId, FeedState>,
 }
 

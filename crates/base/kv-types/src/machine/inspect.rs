@@ -6,17 +6,17 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 
 use super::Machine;
-use super::view::{ReadView, StoredPage, with_rows};
+use super::view::{ReadView, StoredPage, joined, with_rows};
 use crate::codec;
 use crate::id::{KeyspaceId, Timestamp};
 use crate::op::{Key, PageLimit};
 use crate::read::{Answer, Inspection};
 use crate::values::{
-    Datum, Done, HashOp, Kind, ListOp, Op, Output, SetOp, Slot, SortedOp, StreamOp, Trial,
-    ValueError, WORK_MAX,
+    Datum, Done, HashOp, Head, Kind, ListOp, Op, Output, Patch, SetOp, Slot, SortedOp, StreamOp,
+    Trial, ValueError, WORK_MAX,
 };
 
-/// The reads and the bytes after which [`Inspection::Elements`] stops, so that it does not hold up its shard.
+/// The reads and the bytes after which a read of many keys stops, so that it does not hold up its shard.
 const READS_MAX: usize = 1_024;
 const BYTES_MAX: usize = 1024 * 1024;
 
@@ -47,6 +47,13 @@ impl Machine {
                 Ok(Output::Values([Some(count), next.map(|key| key.bytes)].into()))
             }
             Inspection::Elements(keyspace, reads) => Ok(elements(view, *keyspace, reads, at)?),
+            Inspection::ChangedKeys(keyspace, from) => {
+                self.changed_keys(view, *keyspace, from, at)?
+            }
+            Inspection::Heads { keyspace, keys, string_bytes_max } => {
+                heads(view, (*keyspace, keys), *string_bytes_max, at)?
+            }
+            Inspection::Patch { key, since } => patch(view, key, [at.min(*since), at])?,
             Inspection::RandomFields { key: key @ Key { keyspace, .. }, count, seed } => {
                 let head: Option<Datum> = view.newest(key, at)?.and_then(|(_, head)| head);
                 with_rows(view, at, |fetch| {
@@ -100,4 +107,65 @@ fn elements<V: ReadView>(
         }
     }
     Ok(Output::Values(results))
+}
+
+/// The version and row of a key, unless it is missing or has expired.
+fn living<V: ReadView>(
+    view: &V,
+    key: &Key,
+    at: Timestamp,
+) -> Result<Option<(Timestamp, Datum)>, V::Error> {
+    let (version, datum) = view.newest(key, at)?.unwrap_or_default();
+    Ok(datum.filter(|datum| datum.lives_at(at)).map(|datum| (version, datum)))
+}
+
+/// Answers [`Inspection::Heads`].
+fn heads<V: ReadView>(
+    view: &V,
+    (keyspace, keys): (KeyspaceId, &[Bytes]),
+    string_bytes_max: u32,
+    at: Timestamp,
+) -> Result<Result<Output, ValueError>, V::Error> {
+    let mut heads: Vec<Option<(Timestamp, Head)>> = Vec::new();
+    let mut bytes = 0;
+    for key in keys.iter().take(READS_MAX) {
+        let key = Key { keyspace, bytes: key.clone() };
+        let Some((version, mut datum)) = living(view, &key, at)? else {
+            heads.push(None);
+            continue;
+        };
+        if datum.joined_size() <= string_bytes_max as usize {
+            datum = joined(view, &key, datum, at)?;
+        }
+        bytes += datum.size();
+        match Head::of(datum, string_bytes_max) {
+            Ok(head) => heads.push(Some((version, head))),
+            Err(error) => return Ok(Err(error)),
+        }
+        if bytes >= BYTES_MAX {
+            break;
+        }
+    }
+    Ok(Ok(Output::Bytes(codec::encode(&heads).into())))
+}
+
+/// Answers [`Inspection::Patch`].
+fn patch<V: ReadView>(
+    view: &V,
+    key: &Key,
+    [since, at]: [Timestamp; 2],
+) -> Result<Result<Output, ValueError>, V::Error> {
+    let (Some((_, old)), Some((_, new))) = (living(view, key, since)?, living(view, key, at)?)
+    else {
+        return Ok(Ok(Output::None));
+    };
+    let mut failure: Option<V::Error> = None;
+    let patch = Patch::between(key.keyspace, [(since, old), (at, new)], &mut |row, at| {
+        let (version, datum) =
+            view.newest(row, at).map_err(|error| failure = Some(error)).ok()??;
+        Some((version, datum?.into_string().ok()?))
+    });
+    let encode = |patch: Patch| Output::Bytes(codec::encode(&patch).into());
+    failure.map_or(Ok(()), Err)?;
+    Ok(patch.map(|patch| patch.map_or(Output::None, encode)))
 }

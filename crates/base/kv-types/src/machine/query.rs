@@ -96,6 +96,17 @@ impl Query {
             && (!run.earlier.steps.is_empty() || run.ops.iter().any(Op::needs_moment))
     }
 
+    /// The oldest timestamp that is read for an answer at `at`.
+    #[doc(hidden)]
+    pub fn oldest_read(&self, at: Timestamp) -> Timestamp {
+        if let Self::Inspect(inspection, _) = self
+            && let Inspection::Patch { since, .. } = **inspection
+        {
+            return since.min(at);
+        }
+        at
+    }
+
     /// The first key that the answer depends on, and the bound behind the last one.
     pub fn bounds(&self) -> (&Key, Bound<&Key>) {
         static FIRST: Key = Key { keyspace: KeyspaceId::DEFAULT, bytes: bytes::Bytes::new() };

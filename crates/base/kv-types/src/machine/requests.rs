@@ -64,7 +64,7 @@ impl Machine {
             return Ok((WriteBatch::default(), outcome));
         }
         self.advance_to(moment.at);
-        if let Err(error) = self.ledger.catalog.check_unsealed(op.key().keyspace, request.session) {
+        if let Err(error) = self.ledger.catalog.check_unsealed(op.key(), request.session) {
             let result = WriteResult::Done(Box::new(Done { moment: None, result: Err(error) }));
             self.sessions.record(&request, Remembered::Written(result.clone()));
             return Ok((WriteBatch::default(), Outcome::Written(result)));
@@ -102,8 +102,9 @@ impl Machine {
         if let Some(outcome) = self.earlier_outcome(view, &request)? {
             return Ok(outcome);
         }
-        change.assign_seals(request.session);
-        let result = if let KeyspaceChange::Schema(change) = change {
+        let result = if let Err(error) = self.ledger.catalog.admit(&mut change, request.session) {
+            Err(error)
+        } else if let KeyspaceChange::Schema(change) = change {
             self.change_schema(change)
         } else if let KeyspaceChange::Access { change, was_open } = change {
             self.change_access(*change, was_open)
@@ -148,6 +149,8 @@ impl Machine {
                 return Err(ErrorKind::Invalid
                     .because("the feed of this keyspace belongs to the store itself"));
             }
+            home = Some(id);
+        } else if let SchemaChange::BackupFeed(id) = change {
             home = Some(id);
         }
         if let Some(id) = home {

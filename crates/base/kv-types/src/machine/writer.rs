@@ -153,6 +153,12 @@ impl<'a, V: ReadView> Writer<'a, V> {
         {
             return Ok(Err(error));
         }
+        planted!(
+            SealDropsCommits,
+            if is_stored && self.ledger.catalog.get(key.keyspace).is_some_and(|it| it.is_sealed()) {
+                return Ok(Err(ValueError::broken()));
+            }
+        );
         // The newest version is read even if its value does not matter: versions of a key must grow.
         let (version, old) = self.view.newest(&key, Timestamp::MAX)?.unwrap_or_default();
         assert!(version < self.commit_ts, "a commit timestamp exceeds the key's newest version");

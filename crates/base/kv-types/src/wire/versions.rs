@@ -22,6 +22,7 @@ use super::{
 };
 use crate::eventual;
 use crate::id::NodeId;
+use crate::index::Schema;
 use crate::keyspace::KeyspaceChange;
 use crate::level::FormatLevel;
 use crate::op::WriteResult;
@@ -99,12 +100,17 @@ impl ClientRequest {
             Self::TxnWith(with) => with.step.since().max(VERSION_FEWER_ROUNDS),
             Self::Select { select, .. } => version_of(select.level()),
             Self::Schema | Self::Access | Self::Changes { .. } => VERSION_RUNS,
-            Self::Inspect { inspection, .. }
-                if matches!(**inspection, Inspection::Elements(..)) =>
-            {
-                version_of(FormatLevel::BULK_READS)
-            }
-            Self::ReadMany { .. } | Self::Inspect { .. } => VERSION_BATCHES,
+            Self::Inspect { inspection, .. } => match **inspection {
+                Inspection::KeyCount(_)
+                | Inspection::KeyAt(..)
+                | Inspection::RandomFields { .. }
+                | Inspection::StringCount(_) => VERSION_BATCHES,
+                Inspection::Elements(..)
+                | Inspection::ChangedKeys(..)
+                | Inspection::Heads { .. }
+                | Inspection::Patch { .. } => version_of(FormatLevel::BULK_READS),
+            },
+            Self::ReadMany { .. } => VERSION_BATCHES,
             Self::SelectMany { select, .. } => version_of(select.level()).max(VERSION_FEWER_ROUNDS),
             Self::Write { op, .. } => version_of(op.level()),
             Self::Run { op, .. } => version_of(op.level()),
@@ -255,13 +261,18 @@ impl ClientReply {
 
     /// The reply as a client that speaks `version` understands it.
     pub fn for_version(mut self, version: u8) -> Self {
-        if version < version_of(FormatLevel::JSON_V2) {
-            if let Self::Schema(view) = &mut self {
-                view.schema.hide_v2_indexes();
-            } else if let Self::SessionWith(_, schema) | Self::Unchecked { schema, .. } = &mut self
-            {
+        let hide_newer_items = |schema: &mut Arc<Schema>| {
+            if version < version_of(FormatLevel::JSON_V2) {
                 schema.hide_v2_indexes();
             }
+            if version < version_of(FormatLevel::BACKUP_FEEDS) {
+                schema.hide_backup_feeds();
+            }
+        };
+        if let Self::Schema(view) = &mut self {
+            hide_newer_items(&mut view.schema);
+        } else if let Self::SessionWith(_, schema) | Self::Unchecked { schema, .. } = &mut self {
+            hide_newer_items(schema);
         }
         if version < version_of(FormatLevel::SEALS) {
             self = self.without_seals(version);

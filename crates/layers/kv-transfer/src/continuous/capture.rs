@@ -3,69 +3,65 @@
 //! Where a feed cannot tell, because it is new, was off or has passed its retention, the file has the whole keyspace.
 //! So the run of change files never breaks, and a standby can always follow.
 
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 use std::io::Write;
+use std::mem;
 
 use bytes::Bytes;
 use kv_router::Call;
-use kv_task::answer::Description;
-use kv_task::{Handle, StoreError as _, answer, catalog, join_all, mismatch};
-use kv_types::feed::{Change, Feed, Position, Question};
+use kv_task::{Handle, StoreError as _, answer};
+use kv_types::feed::Position;
 use kv_types::id::{KeyspaceId, ShardId, Timestamp};
-use kv_types::keyspace::SYSTEM_NAMES;
-use kv_types::op::{self, Found, Key, KeyRange, Row};
-use kv_types::planted;
-use kv_types::values::{ErrorKind, Head, KeyOp, Kind, Op, Output};
+use kv_types::op::{Key, KeyRange, Row};
+use kv_types::values::{ErrorKind, Head};
+use kv_types::{lease, planted, revision};
 
+use super::changed::Partition;
+use super::{ChangeFile, patches};
+use crate::Error;
 use crate::cluster::Cluster;
 use crate::file::{Entry, Header, Tally, Writer};
 use crate::leased::Omitted;
-use crate::record::{Item, Record};
+use crate::mutants::Mutant;
 use crate::value::{AHEAD_KEYS, Value};
-use crate::{Error, moment};
 
-/// The most keys that are read at a time. Each may be a string of the maximum size, so fewer follow large ones.
-const READS_MAX: usize = 64;
-/// The number of rounds' worth of key bytes within which a key is saved only once.
+/// The number of rounds' worth of key bytes within which a small key is saved only once.
 const DEDUPLICATED_ROUNDS: usize = 8;
 
-/// Gives each strict keyspace a feed, without values unless it has one already.
-pub(crate) async fn enable_feeds<S: Handle>(store: &S) -> Result<(), S::Error> {
-    let (schema, catalog) =
-        (catalog::schema(store).await?.schema, catalog::keyspaces(store).await?.catalog);
-    let mut keys_only: Feed = Feed::default();
-    keys_only.has_values = false;
-    // The internal keyspaces accept only one kind of feed.
-    let named = catalog.keyspaces.iter().map(|it| {
-        (it.id, if SYSTEM_NAMES.contains(&it.name.as_str()) { Feed::OF_LEASES } else { keys_only })
-    });
-    for (keyspace, feed) in Vec::from_iter(named.chain([(KeyspaceId::DEFAULT, keys_only)])) {
-        if !keyspace.is_eventual() && schema.feed(keyspace).is_none() {
-            kv_watch::set_feed(store, keyspace, Some(feed)).await?;
-        }
-    }
-    Ok(())
+/// What a change file may assume about the state that it is applied to.
+#[derive(Clone, Copy)]
+pub(crate) enum Basis<'a> {
+    /// Nothing, so it has all keys.
+    Unknown,
+    /// It is a snapshot from this moment on.
+    Since(&'a Header),
+    /// It is the snapshot of exactly this moment, without these keys. Only then can the file have patches.
+    Exactly(&'a Header, &'a Omitted),
 }
 
-/// Writes the changes between two moments, and returns whether there were any. With `is_complete` the file has all
-/// keys, so that it is right on top of any state.
+/// Writes a change file. Returns whether it has any change, and the keys that it has left out.
 pub(crate) async fn capture<S: Handle>(
     cluster: &Cluster<S>,
-    [previous, header]: [&Header; 2],
-    is_complete: bool,
+    (file, header): (&ChangeFile, &Header),
+    basis: Basis<'_>,
     out: impl Write,
-) -> Result<bool, Error<S::Error>> {
-    let shard_count: u32 = answer::map(cluster.store.call(Call::Map).await?).map.shard_count();
-    let omitted: Omitted = Omitted::at(cluster, header.system(), header.at).await?;
-    let snapshot = Snapshot { cluster, at: header.at, omitted };
-    let mut writer =
-        Writer::of_changes(out, header, cluster.sizes.block_bytes).map_err(Error::Output)?;
-    for keyspace in
-        Vec::from_iter(header.keyspaces.iter().map(|it| it.id).filter(|id| !id.is_eventual()))
-    {
+) -> Result<(bool, Omitted), Error<S::Error>> {
+    let writer = Writer::of_changes(out, header, file.version(), cluster.sizes.block_bytes);
+    let mut capture = Capture {
+        cluster,
+        at: header.at,
+        basis,
+        writer: writer.map_err(Error::Output)?,
+        shard_count: answer::map(cluster.store.call(Call::Map).await?).map.shard_count(),
+        omitted: Omitted::at(cluster, header.system(), header.at).await?,
+        large: BTreeSet::new(),
+    };
+    for space in header.keyspaces.iter().filter(|space| !space.id.is_eventual()) {
         // A keyspace that was undropped has keys that no feed mentions, and it may have a new name.
-        if !is_complete && name_in(previous, keyspace) == name_in(header, keyspace) {
-            match snapshot.copy_changed(&mut writer, (keyspace, shard_count), previous.at).await {
+        if let Basis::Since(previous) | Basis::Exactly(previous, _) = basis
+            && name_in(previous, space.id) == Some(&space.name)
+        {
+            match capture.copy_changed(space.id, previous.at).await {
                 Err(Error::Store(error))
                     if matches!(
                         error.kind(),
@@ -78,97 +74,76 @@ pub(crate) async fn capture<S: Handle>(
                 Ok(()) => continue,
             }
         }
-        snapshot.copy_all(&mut writer, keyspace).await?;
+        capture.copy_all(space.id).await?;
     }
-    let has_changes: bool = writer.has_entries;
-    writer.push(Entry::End(Tally::default())).map_err(Error::Output)?;
-    Ok(has_changes)
+    let has_changes = capture.writer.has_entries;
+    capture.push(Entry::End(Tally::default()))?;
+    Ok((has_changes, capture.omitted))
 }
 
 fn name_in(header: &Header, keyspace: KeyspaceId) -> Option<&str> {
     header.keyspaces.iter().find(|it| it.id == keyspace).map(|it| it.name.as_str())
 }
 
-/// The state of a changed key.
-enum Content {
-    Gone,
-    Small(Timestamp, Vec<Record>),
-    /// Too large to keep in memory beside others.
-    Large(Timestamp, Head),
-}
-
-struct Snapshot<'a, S> {
+struct Capture<'a, S, W> {
     cluster: &'a Cluster<S>,
     at: Timestamp,
+    basis: Basis<'a>,
+    writer: Writer<W>,
+    shard_count: u32,
     omitted: Omitted,
+    /// The large keys of the current partition that are in the file already. None may be patched twice.
+    large: BTreeSet<Bytes>,
 }
 
-impl<S: Handle> Snapshot<'_, S> {
-    async fn copy_all(
-        &self,
-        writer: &mut Writer<impl Write>,
-        keyspace: KeyspaceId,
-    ) -> Result<(), Error<S::Error>> {
-        writer.push(Entry::Clear(keyspace)).map_err(Error::Output)?;
-        let mut rest: Option<KeyRange> = Some(KeyRange::from(..).within(keyspace));
-        while let Some(rows) =
-            self.cluster.list(&mut rest, self.at, self.cluster.sizes.page_keys).await?
-        {
-            let (mut versions, mut values): (Vec<Timestamp>, Vec<Value<'_, S>>) =
-                Default::default();
-            for Row { key, found } in
-                rows.into_iter().filter(|row| !self.omitted.contains(&row.key, row.found.version))
-            {
-                let head: Head = Head::from_value(&found.value).map_err(S::Error::from)?;
-                versions.push(found.version);
-                values.push(Value { cluster: self.cluster, at: self.at, key, head });
-            }
-            for (values, versions) in values.chunks(AHEAD_KEYS).zip(versions.chunks(AHEAD_KEYS)) {
-                for ((value, version), ahead) in
-                    values.iter().zip(versions).zip(Value::read_ahead(values).await?)
-                {
-                    writer
-                        .push(Entry::Key(value.key.clone(), Some(*version)))
-                        .map_err(Error::Output)?;
-                    value.visit_with(ahead, |record| writer.push_record(record)).await?;
+impl<'a, S: Handle, W: Write> Capture<'a, S, W> {
+    fn push(&mut self, entry: Entry) -> Result<(), Error<S::Error>> {
+        self.writer.push(entry).map_err(Error::Output)
+    }
+
+    async fn copy_all(&mut self, keyspace: KeyspaceId) -> Result<(), Error<S::Error>> {
+        let Self { cluster, at, .. } = *self;
+        let mut clears = true;
+        planted!(Mutant::ForkWithoutClear, clears = !matches!(self.basis, Basis::Unknown));
+        if clears {
+            self.push(Entry::Clear(keyspace))?;
+        }
+        let mut rest = Some(KeyRange::from(..).within(keyspace));
+        while let Some(rows) = cluster.list(&mut rest, at, cluster.sizes.page_keys).await? {
+            let mut values: Vec<(Timestamp, Value<'a, S>)> = Vec::new();
+            for Row { key, found } in rows {
+                if !self.omitted.contains(&key, found.version) {
+                    let head = Head::from_value(&found.value).map_err(S::Error::from)?;
+                    values.push((found.version, Value { cluster, at, key, head }));
                 }
             }
+            self.write_whole(values).await?;
         }
         Ok(())
     }
 
     /// The order of commits does not matter here, so each shard's feed is read by itself.
     async fn copy_changed(
-        &self,
-        writer: &mut Writer<impl Write>,
-        (keyspace, shard_count): (KeyspaceId, u32),
+        &mut self,
+        keyspace: KeyspaceId,
         after: Timestamp,
     ) -> Result<(), Error<S::Error>> {
-        let (mut changed, mut bytes): (BTreeMap<Bytes, (Timestamp, Change)>, usize) =
-            Default::default();
-        for shard in (1..=shard_count).map(ShardId) {
-            let mut from: Position = Position::behind(after);
-            while from.mark() < self.at {
-                let range: KeyRange = KeyRange::from(..).within(keyspace);
-                let question = Question { range, from, until: Some(self.at), wants_values: false };
-                let page = answer::changes(
-                    self.cluster.store.call(Call::Changes(shard, question.into())).await?,
-                );
-                from = page.next;
-                for (version, change) in page.changes.into_iter().filter(|(it, _)| *it <= self.at) {
-                    let size: usize = change.key.len() + size_of::<Change>();
-                    bytes +=
-                        changed.insert(change.key.clone(), (version, change)).map_or(size, |_| 0);
+        let Self { cluster, at, .. } = *self;
+        for shard in (1..=self.shard_count).map(ShardId) {
+            let partition = Partition { cluster, keyspace, shard, at };
+            let mut changed: BTreeSet<Bytes> = BTreeSet::new();
+            let mut bytes = 0;
+            let mut from = Position::behind(after);
+            self.large.clear();
+            while from.mark() < at {
+                let (keys, next) = partition.changed_keys(from).await?;
+                from = next;
+                for key in keys {
+                    let size = key.len() + 2 * size_of::<Bytes>();
+                    bytes += if changed.insert(key) { size } else { 0 };
                 }
-                if from.mark() >= self.at
-                    || bytes >= DEDUPLICATED_ROUNDS * self.cluster.sizes.round_bytes
-                {
-                    self.copy(
-                        writer,
-                        keyspace,
-                        std::mem::take(&mut changed).into_values().collect(),
-                    )
-                    .await?;
+                if from.mark() >= at || bytes >= DEDUPLICATED_ROUNDS * cluster.sizes.round_bytes {
+                    self.copy(&partition, mem::take(&mut changed).into_iter().collect()).await?;
                     bytes = 0;
                 }
             }
@@ -177,111 +152,71 @@ impl<S: Handle> Snapshot<'_, S> {
     }
 
     async fn copy(
-        &self,
-        writer: &mut Writer<impl Write>,
-        keyspace: KeyspaceId,
-        mut changes: Vec<(Timestamp, Change)>,
+        &mut self,
+        partition: &Partition<'a, S>,
+        mut keys: Vec<Bytes>,
     ) -> Result<(), Error<S::Error>> {
-        let key_of = |change: &Change| Key { keyspace, bytes: change.key.clone() };
-        // Not even their deletion belongs into the file: a standby has leases of its own.
-        changes.retain(|(_, change)| !self.omitted.is_local_state(&key_of(change)));
-        let (mut rest, mut count): (&[(Timestamp, Change)], usize) = (&changes, READS_MAX / 8);
-        while let Some(part @ [_, ..]) = rest.split_off(..count.min(rest.len())) {
-            let reads: Vec<_> = part
-                .iter()
-                .map(|(version, change)| self.read(key_of(change), *version, change))
-                .collect();
-            let mut bytes: usize = 1;
-            for ((_, change), content) in part.iter().zip(join_all(reads).await) {
-                if let Ok(Content::Small(_, records)) = &content {
-                    bytes += records.iter().map(Record::size).sum::<usize>();
+        let Partition { cluster, keyspace, shard, at } = *partition;
+        let key_of = |bytes: &Bytes| Key { keyspace, bytes: bytes.clone() };
+        // Not even the deletion of local state belongs into the file: a standby has leases of its own.
+        keys.retain(|key| !self.omitted.is_local_state(&key_of(key)) && !self.large.contains(key));
+        let mut rest = keys.iter();
+        while rest.len() > 0 {
+            let mut values: Vec<(Timestamp, Value<'a, S>)> = Vec::new();
+            for (state, bytes) in
+                partition.states(rest.as_slice()).await?.into_iter().zip(&mut rest)
+            {
+                let key = key_of(bytes);
+                // A key that a lease has taken over must vanish from the backup.
+                let kept = state.filter(|(version, _)| !self.omitted.contains(&key, *version));
+                let Some((version, head)) = kept else {
+                    self.push(Entry::Key(key, None))?;
+                    continue;
+                };
+                let value = Value { cluster, at, key, head };
+                if !self.try_patch(shard, &value).await? {
+                    values.push((version, value));
                 }
-                self.write(writer, key_of(change), content?).await?;
             }
-            count = (part.len() * self.cluster.sizes.round_bytes / bytes).clamp(1, READS_MAX);
+            self.write_whole(values).await?;
         }
         Ok(())
     }
 
-    /// Reads a key. If `change` is its last one, which is usual, that saves asking for its type and TTL.
-    async fn read(
-        &self,
-        key: Key,
-        changed_at: Timestamp,
-        change: &Change,
-    ) -> Result<Content, Error<S::Error>> {
-        let Self { cluster, at, .. } = *self;
-        // A later change would name the key again.
-        let Some(mut kind) = change.kind else { return Ok(Content::Gone) };
-        if kind == Kind::String {
-            match cluster.store.call(Call::GetAt { key: key.clone(), at }).await.map(answer::found)
-            {
-                Ok(None) => return Ok(Content::Gone),
-                Ok(Some(Found { version, value: op::Value::String(string) }))
-                    if version == changed_at =>
-                {
-                    let record = Record {
-                        key: key.bytes,
-                        item: Item::String(string),
-                        expires: change.expires.map(moment::of_millis),
-                    };
-                    return Ok(Content::Small(version, vec![record]));
-                }
-                Err(error) if error.kind() != Some(ErrorKind::WrongType) => {
-                    return Err(error.into());
-                }
-                Ok(_) | Err(_) => {}
-            }
+    /// Returns false if the value must be saved whole.
+    async fn try_patch(
+        &mut self,
+        shard: ShardId,
+        value: &Value<'a, S>,
+    ) -> Result<bool, Error<S::Error>> {
+        if value.head.bytes <= self.cluster.sizes.string_bytes.into() {
+            return Ok(false);
         }
-        let ask = |op: KeyOp| cluster.run(&key, Op::Key(op), Some(at));
-        let Some(Description { version, bytes, has_expiring_fields, .. }) =
-            answer::description(&ask(KeyOp::Describe).await?)
-        else {
-            return Ok(Content::Gone);
-        };
-        let mut expires: Option<u64> = None;
-        if version != changed_at || change.expires.is_some() {
-            let Output::Kind(found) = ask(KeyOp::Kind).await? else { mismatch() };
-            let Output::Int(end) = ask(KeyOp::ExpiresAt).await? else { mismatch() };
-            (kind, expires) = (found, end.try_into().ok());
+        self.large.insert(value.key.bytes.clone());
+        let Basis::Exactly(previous, omitted) = self.basis else { return Ok(false) };
+        // A restore reads or rewrites the values of these keyspaces.
+        let is_interpreted = matches!(
+            name_in(previous, value.key.keyspace),
+            Some(lease::KEYSPACE | revision::KEYSPACE)
+        );
+        if is_interpreted || omitted.may_contain(&value.key) {
+            return Ok(false);
         }
-        let head = Head { kind, expires, has_expiring_fields, bytes, string: None };
-        if head.bytes > cluster.sizes.string_bytes.into() {
-            return Ok(Content::Large(version, head));
-        }
-        let mut records: Vec<Record> = Vec::new();
-        let keep = |record: Record| {
-            records.push(record);
-            Ok(())
-        };
-        Value { cluster, at, key, head }.visit(keep).await?;
-        Ok(Content::Small(version, records))
+        patches::write(&mut self.writer, shard, value, previous.at).await
     }
 
-    async fn write(
-        &self,
-        writer: &mut Writer<impl Write>,
-        key: Key,
-        content: Content,
+    async fn write_whole(
+        &mut self,
+        all: Vec<(Timestamp, Value<'a, S>)>,
     ) -> Result<(), Error<S::Error>> {
-        let version: Option<Timestamp> = match content {
-            Content::Gone => None,
-            // A key that a lease has taken over must vanish from the backup.
-            Content::Small(version, _) | Content::Large(version, _) => {
-                Some(version).filter(|it| !self.omitted.contains(&key, *it))
-            }
-        };
-        writer.push(Entry::Key(key.clone(), version)).map_err(Error::Output)?;
-        match (content, version) {
-            (Content::Gone, _) | (_, None) => Ok(()),
-            (Content::Small(_, records), _) => {
-                records.into_iter().try_for_each(|it| writer.push_record(it)).map_err(Error::Output)
-            }
-            (Content::Large(_, head), _) => {
-                Value { cluster: self.cluster, at: self.at, key, head }
-                    .visit(|it| writer.push_record(it))
-                    .await
+        let (versions, values): (Vec<Timestamp>, Vec<Value<'a, S>>) = all.into_iter().unzip();
+        let mut versions = versions.into_iter();
+        for values in values.chunks(AHEAD_KEYS) {
+            for (value, ahead) in values.iter().zip(Value::read_ahead(values).await?) {
+                self.push(Entry::Key(value.key.clone(), versions.next()))?;
+                value.visit_with(ahead, |record| self.writer.push_record(record)).await?;
             }
         }
+        Ok(())
     }
 }

@@ -1,29 +1,37 @@
-//! The steps of a file, as writes under a fence.
+//! The steps of a file, as writes.
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use bytes::Bytes;
+use kv_sql::keyspaces::defined_by;
 use kv_task::{Handle, catalog};
 use kv_types::id::{KeyspaceId, Timestamp};
+use kv_types::lease;
 use kv_types::op::{Key, KeyRange};
 
 use super::Step;
+use super::patches::Patches;
 use crate::clocks::time_ahead_of_cluster;
 use crate::cluster::Cluster;
 use crate::leased::is_local_state;
 use crate::load::{Fence, Load};
-use crate::store::Round;
+use crate::store::{ImportOptions, Round};
 use crate::{Error, moment};
 
 /// The writes of one file.
 pub(super) struct Loader<'a, S> {
     cluster: &'a Cluster<S>,
-    fence: Fence,
+    /// None if the restore keeps no record. Only the records of a backup can be loaded then.
+    fence: Option<Fence>,
     /// The ids in the cluster, by those in the file.
     ids: BTreeMap<KeyspaceId, KeyspaceId>,
     load: Load,
     /// The keys in `load`, which can have each only once.
     keys: BTreeSet<Key>,
-    /// The records of an eventual keyspace, which has no transactions.
+    patches: Patches,
+    /// True if records add to the keys that are there, as in an import. That also works with the oldest nodes.
+    pub(super) merges: bool,
+    /// Those records, and the ones of an eventual keyspace, which has no transactions.
     round: Option<(KeyspaceId, Round)>,
     /// The time by which records have expired, if the cluster would not notice that itself.
     now_ms: Option<u64>,
@@ -32,7 +40,8 @@ pub(super) struct Loader<'a, S> {
 impl<'a, S: Handle> Loader<'a, S> {
     pub(super) async fn new(
         cluster: &'a Cluster<S>,
-        fence: Fence,
+        fence: Option<Fence>,
+        file: Timestamp,
         ids: BTreeMap<KeyspaceId, KeyspaceId>,
     ) -> Result<Self, S::Error> {
         let now_ms: Option<u64> = time_ahead_of_cluster(&cluster.store).await?;
@@ -42,6 +51,8 @@ impl<'a, S: Handle> Loader<'a, S> {
             ids,
             load: Load::default(),
             keys: BTreeSet::new(),
+            patches: Patches::new(file),
+            merges: false,
             round: None,
             now_ms,
         })
@@ -50,12 +61,19 @@ impl<'a, S: Handle> Loader<'a, S> {
     pub(super) async fn push(&mut self, step: Step) -> Result<(), Error<S::Error>> {
         let (Step::Clear(source)
         | Step::Delete(Key { keyspace: source, .. })
+        | Step::Patch(Key { keyspace: source, .. }, _)
         | Step::Record { keyspace: source, .. }) = &step;
         let Some(keyspace) = self.ids.get(source).copied() else { return Ok(()) };
         match step {
             Step::Clear(_) => self.clear(keyspace).await?,
             Step::Delete(key) => self.begin(Key { keyspace, ..key }, None).await?,
-            Step::Record { record, .. } if keyspace.is_eventual() => {
+            Step::Patch(key, patch) => {
+                self.patches.push(Key { keyspace, ..key }, patch);
+                if self.patches.bytes >= self.cluster.sizes.round_bytes {
+                    self.flush().await?;
+                }
+            }
+            Step::Record { record, .. } if keyspace.is_eventual() || self.merges => {
                 if self
                     .round
                     .as_ref()
@@ -63,7 +81,9 @@ impl<'a, S: Handle> Loader<'a, S> {
                 {
                     self.flush().await?;
                 }
-                self.round.get_or_insert_with(|| (keyspace, Round::default())).1.push(record);
+                let options =
+                    ImportOptions { now_ms: self.now_ms.unwrap_or(0), ..ImportOptions::default() };
+                self.round.get_or_insert_with(|| (keyspace, Round::new(options))).1.push(record);
             }
             Step::Record { record, is_first, .. } => {
                 let has_expired: bool = self.now_ms.is_some_and(|now| record.has_expired(now));
@@ -91,12 +111,20 @@ impl<'a, S: Handle> Loader<'a, S> {
 
     pub(super) async fn clear(&mut self, keyspace: KeyspaceId) -> Result<(), Error<S::Error>> {
         self.flush().await?;
+        let catalog = catalog::keyspaces(&self.cluster.store).await?.catalog;
+        let is_system = catalog.named(lease::KEYSPACE).is_ok_and(|system| system.id == keyspace);
+        let restored: Vec<KeyspaceId> = self.ids.values().copied().collect();
+        // The target may have other keyspaces, with tables of their own.
+        let is_foreign = |(name, _): (&str, &str)| {
+            catalog.named(name).is_ok_and(|home| !restored.contains(&home.id))
+        };
+        let stays = |key: &Bytes| is_local_state(key) || defined_by(key).is_some_and(is_foreign);
         let mut rest: Option<KeyRange> = Some(KeyRange::from(..).within(keyspace));
         while rest.is_some() {
             let at: Timestamp = catalog::timestamp(&self.cluster.store).await?;
             let rows = self.cluster.list(&mut rest, at, self.cluster.sizes.page_keys).await?;
             for row in rows.unwrap_or_default() {
-                if keyspace != self.fence.key.keyspace || !is_local_state(&row.key.bytes) {
+                if !is_system || !stays(&row.key.bytes) {
                     self.begin(row.key, None).await?;
                 }
             }
@@ -108,8 +136,12 @@ impl<'a, S: Handle> Loader<'a, S> {
         if let Some((keyspace, mut round)) = self.round.take() {
             round.store(self.cluster, keyspace).await?;
         }
+        // Patches come first, because a whole value may follow those of its key.
+        if let Some(fence) = &self.fence {
+            self.patches.store(self.cluster, fence).await?;
+        }
         if !std::mem::take(&mut self.keys).is_empty() {
-            self.load.store(&self.cluster.store, Some(&self.fence)).await?;
+            self.load.store(&self.cluster.store, self.fence.as_ref()).await?;
         }
         Ok(())
     }

@@ -5,34 +5,47 @@
 //! line up with full backups, why those of two simultaneous runners may overlap, and why applying one
 //! again is harmless.
 //!
+//! A file with [patches] gives that up, and fits only the snapshot at `from`.
+//!
 //! [`capture()`] writes them, and [`replay`] applies them. Their names have both timestamps, so a listing is enough to
 //! plan a restore.
 
 mod capture;
+mod changed;
 mod loader;
+mod patches;
+mod progress;
 mod replay;
 mod route;
-mod standby;
+pub(crate) mod standby;
 
+use std::collections::BTreeMap;
 use std::mem;
 use std::path::{Path, PathBuf};
 
-pub(crate) use capture::{capture, enable_feeds};
+pub(crate) use capture::{Basis, capture};
+pub(crate) use changed::enable_feeds;
 use kv_types::cluster_time::LAG_MS_MIN;
 use kv_types::id::{ClusterId, KeyspaceId, Timestamp};
 use kv_types::op::Key;
 use kv_types::planted;
-pub(crate) use replay::PROGRESS_PREFIX;
-pub use replay::{Replay, Selection, abandon, standby_position};
+use kv_types::values::{Expiry, HashOp, Op, Patch};
+pub(crate) use progress::{PROGRESS_PREFIX, Progress};
+pub use progress::{abandon, standby_position};
+pub(crate) use replay::Protection;
+pub use replay::{Replay, Selection};
 pub use route::{Archive, RestorePoint};
-pub use standby::standby_header;
 
 use crate::chain::Shelf;
 use crate::file::{Entry, Files, Flaw, Header, Reader, SchemaItem, time};
+use crate::mutants::Mutant;
 use crate::record::Record;
 
 /// Their subdirectory. It keeps the listing of full backups short, and readable by earlier releases.
 const DIRECTORY: &str = "changes";
+/// Follows the time in the name of a file with patches. Release 0.4.0 still lists such a file, and so reports that it
+/// cannot read it, instead of silently restoring older data.
+const PATCHES: &str = "patch";
 
 /// A change file.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -46,6 +59,8 @@ pub struct ChangeFile {
     pub to: Timestamp,
     /// How far cluster time was behind the clocks, as it is after an outage.
     pub(crate) lag_ms: u64,
+    /// True if it may hold patches.
+    pub(crate) has_patches: bool,
 }
 
 /// The beginning of the name of a file that ends at `to`. Names sort by it.
@@ -58,27 +73,40 @@ fn with_hint(Flaw(what): Flaw, from: Timestamp) -> Flaw {
 }
 
 impl ChangeFile {
-    pub(crate) fn new(directory: &Path, from: Timestamp, to: Timestamp, lag_ms: u64) -> Self {
+    pub(crate) fn new(
+        directory: &Path,
+        [from, to]: [Timestamp; 2],
+        lag_ms: u64,
+        has_patches: bool,
+    ) -> Self {
         let lag: String = if lag_ms > 0 { format!("_{lag_ms}") } else { String::new() };
-        Self {
-            path: directory.join(DIRECTORY).join(format!(
-                "{}_{}{lag}.kvc",
-                name_prefix(to),
-                from.0
-            )),
-            from,
-            to,
-            lag_ms,
+        let mut name = format!("{}_{}{lag}.kvc", name_prefix(to), from.0);
+        if has_patches {
+            name = name.replacen('_', &format!("{PATCHES}_"), 1);
         }
+        Self { path: directory.join(DIRECTORY).join(name), from, to, lag_ms, has_patches }
+    }
+
+    pub(crate) fn version(&self) -> u32 {
+        if self.has_patches { 4 } else { 3 }
+    }
+
+    /// Returns whether it turns the snapshot at `start` into that at its end.
+    pub(crate) fn fits(&self, start: Timestamp) -> bool {
+        let mut is_exact = self.has_patches;
+        planted!(Mutant::PatchOnLaterBase, is_exact = false);
+        if is_exact { start == self.from } else { (self.from..self.to).contains(&start) }
     }
 
     fn parse(path: PathBuf) -> Option<Self> {
         // Programs that copy files leave hidden ones with similar names.
         let name: &str =
             path.file_name()?.to_str().filter(|it| !it.starts_with('.'))?.strip_suffix(".kvc")?;
-        let (to, from) = name.split_once('_')?.1.split_once('_')?;
+        let (time, numbers) = name.split_once('_')?;
+        let (to, from) = numbers.split_once('_')?;
         let (from, lag) = from.split_once('_').unwrap_or((from, "0"));
         Some(Self {
+            has_patches: time.ends_with(PATCHES),
             lag_ms: lag.parse().ok()?,
             from: Timestamp(from.parse().ok()?),
             to: Timestamp(to.parse().ok()?),
@@ -121,18 +149,23 @@ impl ChangeFile {
     /// The fewest of the `listed` files that lead from the snapshot at `start` as far as possible. A file that replaces
     /// a corrupt one reaches further than it, and so is preferred.
     pub(crate) fn reachable(listed: &[Self], start: Timestamp) -> Vec<Self> {
-        let mut run: Vec<Self> = Vec::new();
-        let end = |run: &[Self]| run.last().map_or(start, |last| last.to);
-        for file in listed.iter().filter(|file| file.to > start) {
-            let mut connects: bool = file.from <= end(&run) && file.to > end(&run);
-            planted!(ChangeFileSkipped, connects = true);
-            if connects {
-                while run.split_last().is_some_and(|(_, earlier)| file.from <= end(earlier)) {
-                    run.pop();
-                }
-                run.push(file.clone());
+        // Each point that can be reached, with the file that leads there and the point before it.
+        let mut reached: BTreeMap<Timestamp, Option<(&Self, Timestamp)>> = [(start, None)].into();
+        for file in listed.iter().filter(|file| file.to > start.max(file.from)) {
+            let earliest = reached.range(file.from..).next().map(|(at, _)| *at);
+            let mut before = earliest.filter(|at| file.fits(*at));
+            planted!(ChangeFileSkipped, before = before.or_else(|| reached.keys().last().copied()));
+            if let Some(before) = before {
+                reached.entry(file.to).or_insert(Some((file, before)));
             }
         }
+        let mut run: Vec<Self> = Vec::new();
+        let mut step = reached.values().next_back().copied().flatten();
+        while let Some((file, before)) = step {
+            run.push(file.clone());
+            step = reached[&before];
+        }
+        run.reverse();
         run
     }
 
@@ -160,8 +193,8 @@ impl ChangeFile {
     }
 
     pub(crate) fn open(&self, files: &dyn Files, cluster: ClusterId) -> Result<ChangeReader, Flaw> {
-        let (mut header, reader) =
-            Reader::of_changes(files, &self.path).map_err(|flaw| with_hint(flaw, self.from))?;
+        let (mut header, reader) = Reader::of_changes(files, &self.path, self.version())
+            .map_err(|flaw| with_hint(flaw, self.from))?;
         if (header.cluster, header.base, header.at) != (cluster, Some(self.from), self.to) {
             return Err(Flaw::of(
                 &self.path,
@@ -185,6 +218,7 @@ impl ChangeFile {
 pub(crate) enum Step {
     Clear(KeyspaceId),
     Delete(Key),
+    Patch(Key, Patch),
     /// The first record of a key replaces its value, and the others add to it.
     Record {
         keyspace: KeyspaceId,
@@ -210,6 +244,14 @@ impl ChangeReader {
             {
                 Entry::End(_) => return Ok(None),
                 Entry::Clear(keyspace) => return Ok(Some(Step::Clear(keyspace))),
+                Entry::Patch(key, mut patch) => {
+                    for update in &mut patch.updates {
+                        if let Op::Hash(HashOp::Expire(_, Expiry::At(end), _)) = update {
+                            *end = self.header.source_time().wall_ms(*end);
+                        }
+                    }
+                    return Ok(Some(Step::Patch(key, patch)));
+                }
                 Entry::Key(key, None) => return Ok(Some(Step::Delete(key))),
                 Entry::Key(key, Some(version)) => {
                     (self.key, self.is_first) = (Some((key, version)), true)

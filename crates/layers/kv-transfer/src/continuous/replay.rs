@@ -9,157 +9,102 @@ use std::path::Path;
 use bytes::Bytes;
 use kv_router::{Answer, Call};
 use kv_sql::keyspaces;
-use kv_task::{Handle, answer, catalog};
+use kv_task::{Handle, catalog};
 use kv_types::id::{ClusterId, KeyspaceId, Timestamp};
 use kv_types::keyspace::{Catalog, DEFAULT_NAME, KeyspaceChange, SYSTEM_NAMES};
 use kv_types::op::{Expect, Key, KeyRange, Value, WriteOp, WriteResult};
-use kv_types::values::{ErrorKind, ValueError};
 use kv_types::{codec, lease};
-use serde::{Deserialize, Serialize};
 
 use super::loader::Loader;
-use super::{Archive, ChangeFile, ChangeReader, RestorePoint, Step, standby};
+use super::progress::{Progress, progress_key};
+use super::{Archive, ChangeFile, RestorePoint, Step, patches, standby};
 use crate::chain::Chain;
 use crate::cluster::Cluster;
 use crate::file::{Files, Flaw, Header, Space, time};
 use crate::leased::is_local_state;
-use crate::load::Fence;
-use crate::restore::{Plan, Restore, id_of, lifted, preparation, refuse, seal_empty};
+use crate::load::{Fence, Load};
+use crate::restore::{Plan, Restore, Tables, id_of, lifted, preparation, refuse, seal_empty};
 use crate::schedule::request_full_backup;
 use crate::{Error, seal};
-
-/// The prefix of the progress keys. The name of the target keyspace follows if only one is restored.
-pub(crate) const PROGRESS_PREFIX: &str = "restoring/";
 
 /// The one keyspace to restore, and its new name; none for all keyspaces.
 pub type Selection<'a> = Option<(&'a str, &'a str)>;
 
-#[derive(Clone, Serialize, Deserialize)]
-struct Progress {
-    /// Differs between runs.
-    run: u64,
-    source: ClusterId,
-    /// The last snapshot that was complete; none while the base is being loaded.
-    at: Option<Timestamp>,
-    /// The newest snapshot from which anything may have been written.
-    until: Timestamp,
-    /// The keyspaces that this restore has found empty, and so may clear or drop.
-    owned: BTreeSet<String>,
-    /// Those that are complete up to `at`, by their ids in the source.
-    loaded: BTreeMap<KeyspaceId, String>,
-    /// Their ids in the target, which tell them from keyspaces that an operator has recreated under the same names.
-    targets: BTreeMap<String, KeyspaceId>,
-    /// The moment of the full backup, beyond which eventual keyspaces never get.
-    base: Timestamp,
-    /// The point that the operator has asked for; none for the newest.
-    goal: Option<Timestamp>,
+/// The safeguards that the cluster's format version and the user's permissions allow.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Protection {
+    None,
+    Seals,
+    SealsAndProgress,
 }
 
-impl Progress {
-    /// The keyspaces that somebody else has dropped since.
-    fn replaced<S: Handle>(&self, catalog: &Catalog) -> Vec<String> {
-        let replaced =
-            self.targets.iter().filter(|(name, id)| id_of::<S>(catalog, name).ok() != Some(**id));
-        replaced.map(|(name, _)| name.clone()).collect()
-    }
-}
-
-/// How far the cluster has come if it is a standby, or in the middle of a restore of all keyspaces.
-pub async fn standby_position<S: Handle>(store: &S) -> Option<Timestamp> {
-    let system: KeyspaceId =
-        catalog::keyspaces(store).await.ok()?.catalog.named(lease::KEYSPACE).ok()?.id;
-    let Value::String(value) =
-        answer::found(store.call(Call::Get { key: progress_key(system, None) }).await.ok()?)?.value;
-    codec::decode::<Progress>(&value).ok()?.at
-}
-
-/// Cancels all restores and standbys of a cluster, and returns the keyspaces that they had closed to clients. Their
-/// keys stay as they are, which may be incomplete.
-///
-/// # Errors
-/// Those of the store. The call can be repeated.
-pub async fn abandon<S: Handle>(cluster: &Cluster<S>) -> Result<Vec<String>, Error<S::Error>> {
-    let store: &S = &cluster.store;
-    let mut names: BTreeSet<String> = seal::sealed_keyspaces(store).await?.into_iter().collect();
-    let system =
-        catalog::keyspaces(store).await?.catalog.named(lease::KEYSPACE).ok().map(|it| it.id);
-    let mut rest: Option<KeyRange> = system.map(|id| KeyRange::prefix(PROGRESS_PREFIX).within(id));
-    while let Some(rows) =
-        cluster.list(&mut rest, catalog::timestamp(store).await?, cluster.sizes.page_keys).await?
-    {
-        // The other keys have names that no keyspace can have.
-        let is_progress =
-            |key: &Key| !key.bytes[PROGRESS_PREFIX.len()..].iter().any(|byte| b" /".contains(byte));
-        for key in rows.into_iter().map(|row| row.key).filter(is_progress) {
-            let found = answer::found(store.call(Call::Get { key: key.clone() }).await?);
-            let decode = |Value::String(value): Value| codec::decode::<Progress>(&value).ok();
-            names.extend(
-                found.and_then(|found| decode(found.value)).into_iter().flat_map(|it| it.owned),
-            );
-            store.call(Call::Write(WriteOp::Delete { key })).await?;
-        }
-    }
-    seal::unseal(store, &names.iter().map(String::as_str).collect::<Vec<&str>>()).await?;
-    Ok(names.into_iter().filter(|name| !SYSTEM_NAMES.contains(&name.as_str())).collect())
-}
-
-/// A restore that applies change files.
+/// The writes of a restore: a backup, and any number of change files.
 pub struct Replay<'a, S> {
     cluster: &'a Cluster<S>,
     selection: Selection<'a>,
-    progress: Progress,
+    pub(crate) progress: Progress,
+    protection: Protection,
+    /// Set if a backup is restored by itself, so that its keyspaces are all there will be.
+    pub(crate) fixed_spaces: Option<BTreeMap<KeyspaceId, Space>>,
+    /// True if the caller has made sure that the backup may be written over the existing keys.
+    pub(crate) keeps_keys: bool,
+    /// True if it keeps what a promotion without the backups needs.
+    pub(crate) is_standby: bool,
     /// The stored progress; none if there is none yet.
     fence: Option<Fence>,
     /// The keyspaces that this run has sealed.
     sealed: BTreeSet<String>,
 }
 
-fn progress_key(keyspace: KeyspaceId, selection: Selection<'_>) -> Key {
-    Key { keyspace, bytes: format!("{PROGRESS_PREFIX}{}", selection.unwrap_or_default().1).into() }
-}
-
 impl<'a, S: Handle> Replay<'a, S> {
+    /// A restore that knows of no earlier run.
+    pub(crate) fn new(
+        cluster: &'a Cluster<S>,
+        source: ClusterId,
+        selection: Selection<'a>,
+        protection: Protection,
+    ) -> Self {
+        let run = cluster.store.draw();
+        let (at, until, owned, loaded, targets, base, goal) = Default::default();
+        Self {
+            cluster,
+            selection,
+            progress: Progress { run, source, at, until, owned, loaded, targets, base, goal },
+            protection,
+            fixed_spaces: None,
+            keeps_keys: false,
+            is_standby: false,
+            fence: None,
+            sealed: BTreeSet::new(),
+        }
+    }
+
     /// Looks for the progress of an earlier run. *Nothing is changed.*
     pub async fn open(
         cluster: &'a Cluster<S>,
         source: ClusterId,
         selection: Selection<'a>,
     ) -> Result<Self, Error<S::Error>> {
-        let (run, (at, until, owned, loaded, targets, base)) =
-            (cluster.store.draw(), Default::default());
-        let mut replay = Self {
-            cluster,
-            selection,
-            progress: Progress { run, source, at, until, owned, loaded, targets, base, goal: None },
-            fence: None,
-            sealed: BTreeSet::new(),
-        };
-        let catalog: Catalog = catalog::keyspaces(&cluster.store).await?.catalog;
-        let Ok(system) = catalog.named(lease::KEYSPACE) else { return Ok(replay) };
-        let key: Key = progress_key(system.id, selection);
-        let Some(found) = answer::found(cluster.store.call(Call::Get { key: key.clone() }).await?)
-        else {
-            return Ok(replay);
-        };
-        let Value::String(value) = found.value;
-        let unreadable: ValueError =
-            ErrorKind::Invalid.because("the progress of an earlier restore cannot be read");
-        let mut stored: Progress = codec::decode(&value).map_err(|_| S::Error::from(unreadable))?;
-        for name in stored.replaced::<S>(&catalog) {
-            stored.owned.remove(&name);
-            stored.targets.remove(&name);
-            stored.at = None;
+        let mut replay = Self::new(cluster, source, selection, Protection::SealsAndProgress);
+        replay.read_progress().await?;
+        Ok(replay)
+    }
+
+    pub(crate) async fn read_progress(&mut self) -> Result<(), Error<S::Error>> {
+        let (stored, fence) = Progress::read(&self.cluster.store, self.selection).await?.unzip();
+        if self.fence.is_some() && fence.is_none() {
+            return Err(Error::Fenced);
         }
-        if !stored.owned.is_empty() {
-            if stored.source != source {
-                return refuse(
-                    "the target has an unfinished restore of another cluster".into(),
-                    "Finish that one, or restore into a new cluster or keyspace.",
-                );
-            }
-            replay.progress = Progress { run, ..stored };
+        self.fence = fence;
+        let Some(stored) = stored.filter(|stored| !stored.owned.is_empty()) else { return Ok(()) };
+        if stored.source != self.progress.source {
+            return refuse(
+                "the target has an unfinished restore of another cluster".into(),
+                "Finish that one, cancel it with --abandon, or restore into a new cluster or keyspace.",
+            );
         }
-        Ok(Self { fence: Some(Fence { key, value }), ..replay })
+        self.progress = Progress { run: self.progress.run, ..stored };
+        Ok(())
     }
 
     /// Returns whether an earlier run has begun to write.
@@ -191,17 +136,18 @@ impl<'a, S: Handle> Replay<'a, S> {
 
     /// Stops all earlier runs.
     pub async fn take_over(&mut self) -> Result<(), Error<S::Error>> {
-        self.save(|_| {}).await
+        self.save(|_| {}).await?;
+        self.seal_owned().await
     }
 
     /// Fails if another run has taken over. Otherwise it adopts the stored progress, because an update of this run may
     /// have had an unknown outcome.
     pub async fn check_fence(&mut self) -> Result<(), Error<S::Error>> {
-        let stored: Self = Self::open(self.cluster, self.progress.source, self.selection).await?;
-        let progress: Option<Progress> =
-            stored.fence.as_ref().and_then(|fence| codec::decode(&fence.value).ok());
-        self.progress = progress.filter(|it| it.run == self.progress.run).ok_or(Error::Fenced)?;
-        self.fence = stored.fence;
+        let stored = Progress::read(&self.cluster.store, self.selection).await?;
+        let (progress, fence) =
+            stored.filter(|(stored, _)| stored.run == self.progress.run).ok_or(Error::Fenced)?;
+        self.progress = progress;
+        self.fence = Some(fence);
         Ok(())
     }
 
@@ -272,7 +218,7 @@ impl<'a, S: Handle> Replay<'a, S> {
     ) -> Result<Option<Vec<ChangeFile>>, Flaw> {
         let mut listed: Vec<ChangeFile> =
             if from == to { Vec::new() } else { ChangeFile::list(files, directory, from)? };
-        listed.retain(|file| file.to <= to);
+        listed.retain(|file| file.to <= to && self.may_apply(file));
         loop {
             let run: Vec<ChangeFile> = ChangeFile::reachable(&listed, from);
             if run.last().map_or(from, |last| last.to) != to {
@@ -285,15 +231,21 @@ impl<'a, S: Handle> Replay<'a, S> {
         }
     }
 
-    async fn load_base(
+    /// Patches need an exact snapshot, so they cannot follow a part of another file that reached further.
+    pub(crate) fn may_apply(&self, file: &ChangeFile) -> bool {
+        !file.has_patches || self.progress.until <= file.from || self.progress.until == file.to
+    }
+
+    pub(crate) async fn load_base(
         &mut self,
         mut chain: Chain,
-        on_record: &(impl Fn() + Sync),
+        on_record: &impl Fn(),
     ) -> Result<(), Error<S::Error>> {
-        let used: BTreeSet<String> = self.progress.owned.clone();
+        let used = if self.keeps_keys { BTreeSet::new() } else { self.progress.owned.clone() };
         (self.progress.at, self.progress.until, self.progress.loaded) = Default::default();
         self.progress.base = chain.header.at;
         let mut loader: Loader<'_, S> = self.prepare(&chain.header).await?;
+        self.forget_patches().await?;
         for (id, name) in self.names(&chain.header) {
             if used.contains(&name) && !id.is_eventual() {
                 loader.push(Step::Clear(id)).await?;
@@ -312,14 +264,52 @@ impl<'a, S: Handle> Replay<'a, S> {
                 loader.clear(keyspace).await?;
             }
         }
+        let plan =
+            Plan { spaces: self.fixed_spaces.clone().unwrap_or_default(), ..Plan::default() };
+        let tables = Tables::new(&chain.header, &plan);
+        let spaces = self.spaces(&chain.header);
         let mut last: Option<Key> = None;
         while let Some((key, record)) = chain.next_record()? {
+            if !spaces.contains_key(&key.keyspace) || tables.is_orphan(key.keyspace, &record) {
+                continue;
+            }
             let is_first: bool = last.replace(key.clone()).as_ref() != Some(key);
             loader.push(Step::Record { keyspace: key.keyspace, record, is_first }).await?;
             on_record();
         }
         loader.flush().await?;
         self.reach(&chain.header).await
+    }
+
+    /// A reload may come to the same file again, and must then apply all its patches.
+    async fn forget_patches(&self) -> Result<(), Error<S::Error>> {
+        let Some(fence) = &self.fence else { return Ok(()) };
+        let mut load = Load::default();
+        load.begin(patches::counter_key(fence), None);
+        load.store(&self.cluster.store, Some(fence)).await
+    }
+
+    /// Replaces the eventual keyspaces, which change files do not cover, with those of a later backup.
+    pub(crate) async fn reload_eventual(
+        &mut self,
+        mut chain: Chain,
+        header: &Header,
+        on_record: &(impl Fn() + Sync),
+    ) -> Result<(), Error<S::Error>> {
+        self.progress.base = Timestamp(0);
+        self.progress.loaded.retain(|id, _| !id.is_eventual());
+        let mut loader = self.prepare(header).await?;
+        self.reach(header).await?;
+        while let Some((key, record)) = chain.next_record()? {
+            if key.keyspace.is_eventual() {
+                loader
+                    .push(Step::Record { keyspace: key.keyspace, record, is_first: false })
+                    .await?;
+                on_record();
+            }
+        }
+        loader.flush().await?;
+        self.save(|progress| progress.base = chain.header.at).await
     }
 
     /// Applies the file that follows the [position](Self::position).
@@ -329,16 +319,24 @@ impl<'a, S: Handle> Replay<'a, S> {
         file: &ChangeFile,
         on_record: &(impl Fn() + Sync),
     ) -> Result<(), Error<S::Error>> {
-        let applied = self.load_changes(file.open(files, self.progress.source)?, on_record).await;
+        let applied = self.load_changes(files, file, on_record).await;
         // The seals may be those of a session that has expired.
         applied.inspect_err(|_| self.sealed.clear())
     }
 
     async fn load_changes(
         &mut self,
-        mut reader: ChangeReader,
+        files: &dyn Files,
+        file: &ChangeFile,
         on_record: &(impl Fn() + Sync),
     ) -> Result<(), Error<S::Error>> {
+        let copy = if self.is_standby { standby::buffered(files, file) } else { None };
+        if let Some(copy) = &copy {
+            self.seal_owned().await?;
+            standby::stage(&self.cluster.store, copy).await?;
+        }
+        let mut reader =
+            file.open(copy.as_ref().map_or(files, |copy| copy), self.progress.source)?;
         let mut loader: Loader<'_, S> = self.prepare(&reader.header).await?;
         let mut missing: BTreeMap<KeyspaceId, String> = self.names(&reader.header);
         missing.retain(|id, _| !id.is_eventual() && !self.progress.loaded.contains_key(id));
@@ -380,16 +378,26 @@ impl<'a, S: Handle> Replay<'a, S> {
 
     /// Ends the restore. No later run will change the keys.
     pub async fn complete(self) -> Result<(), Error<S::Error>> {
-        let (Some(mut fence), store) = (self.fence, &self.cluster.store) else { return Ok(()) };
+        self.release().await
+    }
+
+    pub(crate) async fn release(&self) -> Result<(), Error<S::Error>> {
+        let store = &self.cluster.store;
         request_full_backup(store).await?;
+        self.forget_patches().await?;
         // In this order, because resuming would delete what clients have written since.
-        fence.replace(store, None).await?;
+        if let Some(mut fence) = self.fence.clone() {
+            fence.replace(store, None).await?;
+        }
         seal::unseal(store, &self.progress.owned.iter().map(String::as_str).collect::<Vec<&str>>())
             .await
     }
 
     /// The selected keyspaces of a moment, at which the one that is wanted may not exist.
     fn spaces(&self, header: &Header) -> BTreeMap<KeyspaceId, Space> {
+        if let Some(spaces) = &self.fixed_spaces {
+            return spaces.clone();
+        }
         let (only, into) = self.selection.unzip();
         Plan::of::<S::Error>(header, only, into).unwrap_or_default().spaces
     }
@@ -400,7 +408,7 @@ impl<'a, S: Handle> Replay<'a, S> {
 
     async fn reach(&mut self, header: &Header) -> Result<(), Error<S::Error>> {
         let names: BTreeMap<KeyspaceId, String> = self.names(header);
-        if self.selection.is_none() {
+        if self.is_standby {
             standby::remember(&self.cluster.store, header).await?;
         }
         self.save(|it| {
@@ -423,7 +431,11 @@ impl<'a, S: Handle> Replay<'a, S> {
         let mut outdated: BTreeSet<String> = self.progress.owned.clone();
         let new: Vec<&Space> =
             spaces.values().filter(|space| !outdated.contains(&space.name)).collect();
-        if !new.is_empty() {
+        // A standby that began before the upgrade was finalized has no seals yet.
+        self.sealed.retain(|name| seal::is_closed(&catalog, name));
+        if self.keeps_keys {
+            outdated.retain(|name| spaces.values().all(|space| space.name != *name));
+        } else if !new.is_empty() {
             seal_empty(cluster, &new).await?;
             self.sealed.extend(new.iter().map(|space| space.name.clone()));
             catalog = catalog::keyspaces(&cluster.store).await?.catalog;
@@ -436,6 +448,10 @@ impl<'a, S: Handle> Replay<'a, S> {
         })
         .await?;
         self.seal_owned().await?;
+        if catalog.named(lease::KEYSPACE).is_err() {
+            // Saving the progress may have created it.
+            catalog = catalog::keyspaces(&cluster.store).await?.catalog;
+        }
         outdated.retain(|name| {
             !SYSTEM_NAMES.contains(&name.as_str())
                 && catalog.named(name).is_ok()
@@ -450,13 +466,10 @@ impl<'a, S: Handle> Replay<'a, S> {
             // An interrupted run may have restored a default TTL already.
             let has_limits: bool =
                 catalog.named(&space.name).is_ok_and(|it| !lifted(&it.settings()).is_empty());
-            if (is_new || has_limits)
-                && ![DEFAULT_NAME, lease::KEYSPACE].contains(&space.name.as_str())
-            {
-                let is_sealed: bool = seal::is_supported(&cluster.store).await?;
+            if (is_new || has_limits) && space.name != DEFAULT_NAME {
+                let is_sealed = self.protection != Protection::None
+                    && seal::is_supported(&cluster.store).await?;
                 catalog = self.change(preparation(&catalog, space, is_sealed)).await?;
-            } else if is_new {
-                catalog = catalog::keyspaces(&cluster.store).await?.catalog;
             }
             ids.insert(space.id, id_of::<S>(&catalog, &space.name)?);
         }
@@ -465,8 +478,10 @@ impl<'a, S: Handle> Replay<'a, S> {
         if targets != self.progress.targets {
             self.save(|progress| progress.targets = targets).await?;
         }
-        let fence: Fence = self.fence.clone().expect("the progress was just saved");
-        Ok(Loader::new(cluster, fence, ids).await?)
+        let mut loader = Loader::new(cluster, self.fence.clone(), header.at, ids).await?;
+        loader.merges = self.fence.is_none()
+            && (self.keeps_keys || !seal::is_supported(&cluster.store).await?);
+        Ok(loader)
     }
 
     /// Takes over the seals of an earlier run.
@@ -474,13 +489,12 @@ impl<'a, S: Handle> Replay<'a, S> {
         let (store, owned): (&S, BTreeSet<String>) =
             (&self.cluster.store, self.progress.owned.clone());
         let names: Vec<&str> = owned.difference(&self.sealed).map(String::as_str).collect();
-        if names.is_empty() {
+        if names.is_empty() || self.protection == Protection::None {
             return Ok(());
         }
         seal::seal(store, &names).await?;
         // A promotion may have ended while this run was paused, and its cluster must not stay read-only.
-        let stored: Self = Self::open(self.cluster, self.progress.source, self.selection).await?;
-        if stored.fence.is_none() {
+        if self.fence.is_some() && Progress::read(store, self.selection).await?.is_none() {
             seal::unseal(store, &names).await?;
             return Err(Error::Fenced);
         }
@@ -490,10 +504,11 @@ impl<'a, S: Handle> Replay<'a, S> {
 
     async fn change(&self, change: KeyspaceChange) -> Result<Catalog, Error<S::Error>> {
         let store: &S = &self.cluster.store;
-        // With all keyspaces, the files also say which table definitions go.
-        let is_followed: bool = match self.selection {
-            Some(_) => keyspaces::change(store, change).await?,
-            None => catalog::change(store, change).await?,
+        // With all keyspaces, change files also say which table definitions go.
+        let is_followed = if self.selection.is_none() && self.fixed_spaces.is_none() {
+            catalog::change(store, change).await?
+        } else {
+            keyspaces::change(store, change).await?
         };
         if is_followed {
             Ok(catalog::keyspaces(store).await?.catalog)
@@ -508,7 +523,7 @@ impl<'a, S: Handle> Replay<'a, S> {
         let value: Bytes = codec::encode(&progress).into();
         if let Some(fence) = &mut self.fence {
             fence.replace(store, Some(value)).await?;
-        } else {
+        } else if self.protection == Protection::SealsAndProgress {
             let system: KeyspaceId = self.cluster.system_keyspace().await?;
             let key: Key = progress_key(system, self.selection);
             let put = WriteOp::Cas {

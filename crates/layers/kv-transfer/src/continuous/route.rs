@@ -79,8 +79,10 @@ impl Archive {
         let usable: Vec<ChangeFile> = self.changes.iter().filter(is_usable).cloned().collect();
         let mut furthest: Option<Timestamp> = None;
         // The newest backup needs the fewest change files.
-        for (place, (path, header)) in self.shelf.backups.iter().enumerate().rev() {
-            if header.at > goal || self.avoided.contains_key(path) {
+        for (place, backup @ (path, header)) in self.shelf.backups.iter().enumerate().rev() {
+            let can_lead =
+                header.at == goal || (header.at < goal && self.shelf.can_be_base(backup));
+            if !can_lead || self.avoided.contains_key(path) {
                 continue;
             }
             let run: Vec<ChangeFile> = ChangeFile::reachable(&usable, header.at);
@@ -138,6 +140,42 @@ impl Archive {
         }
     }
 
+    /// Reads the change files, and checks that each leads to a point which can be restored if the backups are intact.
+    /// Returns their number, and the first and the last point; none without change files.
+    pub fn verify_changes(
+        &mut self,
+        files: &dyn Files,
+        on_file: impl Fn(),
+    ) -> Result<Option<(usize, [Timestamp; 2])>, Flaw> {
+        let bases = self.shelf.backups.iter().filter(|backup| self.shelf.can_be_base(backup));
+        let mut reached: BTreeSet<Timestamp> = bases.map(|(_, header)| header.at).collect();
+        let (Some((_, oldest)), Some(last)) = (self.shelf.backups.first(), self.changes.last())
+        else {
+            return Ok(None);
+        };
+        // Continuous backup may have been turned on later, and manual backups outlast their change files.
+        let is_continued =
+            |at: &Timestamp| *at >= last.to || self.changes.iter().any(|file| file.fits(*at));
+        let start = reached.iter().copied().find(is_continued).unwrap_or(oldest.at);
+        let (mut count, mut end) = (0, start);
+        for file in self.changes.iter().filter(|file| file.to > start) {
+            if reached.range(file.from..).next().is_none_or(|at| !file.fits(*at)) {
+                return Err(missing_after(&self.directory, end));
+            }
+            file.verify(files, oldest.cluster)?;
+            // A backup has bridged a gap, but the point at which this file starts is lost.
+            if file.from > end && !reached.contains(&file.from) {
+                return Err(missing_after(&self.directory, end));
+            }
+            reached.insert(file.to);
+            (count, end) = (count + 1, file.to);
+            on_file();
+        }
+        // Intact files may still not fit together, so the newest point is planned as a restore would.
+        self.find_intact(files, Timestamp::MAX)?;
+        Ok(Some((count, [start, end])))
+    }
+
     fn explain(&self, furthest: Option<Timestamp>) -> Flaw {
         let flaw: Option<&Flaw> = self.avoided.values().next_back();
         match (flaw, furthest) {
@@ -165,9 +203,9 @@ impl RestorePoint {
         Archive::open(files, directory)?.find(files, until)
     }
 
-    /// A point that a standby has reached already, so that it needs no files.
-    pub fn reached(header: Header) -> Self {
-        Self { base: PathBuf::new(), changes: Vec::new(), header, source_lag_ms: 0 }
+    /// A point that needs no change files.
+    pub(crate) fn alone(base: PathBuf, header: Header) -> Self {
+        Self { base, changes: Vec::new(), header, source_lag_ms: 0 }
     }
 
     /// Reads all its files as a restore would. An error names the file that another route must avoid.

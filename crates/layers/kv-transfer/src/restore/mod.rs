@@ -4,6 +4,7 @@
 //! size limit would refuse keys that were there before it. Indexes are built last, too, which is quicker than
 //! keeping them in step.
 
+pub mod job;
 mod resume;
 mod tables;
 mod target;
@@ -12,8 +13,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use kv_router::Call;
-use kv_sql::keyspaces;
-use kv_task::{Handle, StoreError as _, answer, catalog};
+use kv_task::{Handle, answer, catalog};
 use kv_types::access::AccessChange;
 use kv_types::feed::Feed;
 use kv_types::id::{KeyspaceId, Timestamp};
@@ -21,21 +21,17 @@ use kv_types::index::{Build, Shape};
 use kv_types::keyspace::{Catalog, DEFAULT_NAME, KeyspaceChange};
 use kv_types::level::Level;
 use kv_types::op::{Key, KeyRange, Value, WriteOp};
-use kv_types::values::ErrorKind;
 use kv_types::{lease, planted, revision};
-pub use resume::check_resumable;
-use tables::Tables;
+pub(crate) use tables::Tables;
 use target::check_target;
 pub(crate) use target::{lifted, preparation, seal_empty};
 
+use crate::Error;
 use crate::chain::Chain;
-use crate::clocks::time_ahead_of_cluster;
 use crate::cluster::Cluster;
-use crate::continuous::{RestorePoint, Step};
+use crate::continuous::{Protection, Replay, RestorePoint, Step};
 use crate::file::{Files, Header, SchemaItem, Space};
-use crate::schedule::request_full_backup;
-use crate::store::{ImportOptions, Round};
-use crate::{Error, seal};
+use crate::store::ImportOptions;
 
 pub(crate) fn refuse<T, E>(what: String, next: &str) -> Result<T, Error<E>> {
     Err(Error::Refused(what, Some(next.into())))
@@ -48,8 +44,6 @@ pub struct Plan {
     pub spaces: BTreeMap<KeyspaceId, Space>,
     /// The change that adds users and roles, which the caller makes last.
     pub users: Option<AccessChange>,
-    /// The lag of the source's cluster time, if the backup is too old to record one.
-    pub source_lag_ms: u64,
 }
 
 impl Plan {
@@ -76,7 +70,7 @@ impl Plan {
                 None => AccessChange::Adopt(access.into()),
             }
         });
-        Ok(Self { spaces, users, source_lag_ms: 0 })
+        Ok(Self { spaces, users })
     }
 
     fn feeds(&self, header: &Header) -> Vec<(&Space, Feed)> {
@@ -105,22 +99,19 @@ pub struct Restore<'a, S> {
     /// The keyspaces as they were checked.
     catalog: Catalog,
     tables: Tables,
-    /// True if it has closed the keyspaces to other clients.
-    is_sealed: bool,
 }
 
 impl<'a, S: Handle> Restore<'a, S> {
     /// Reads the whole backup, and checks that the cluster can hold it. *Nothing is changed.*
     pub async fn check(
         cluster: &'a Cluster<S>,
-        (chain, plan): (Chain, &'a Plan),
+        (mut chain, plan): (Chain, &'a Plan),
         resumes: bool,
         on_record: impl Fn(),
     ) -> Result<Self, Error<S::Error>> {
         let Self { indexes, catalog, mut tables, .. } =
             Self::check_header(cluster, (&chain.header, plan), resumes).await?;
         let store: &S = &cluster.store;
-        let mut chain = chain.with_source_lag(plan.source_lag_ms);
         let now_ms: u64 = ImportOptions::now(store, KeyspaceId::DEFAULT).await?.now_ms;
         let mut expired_count = 0;
         let mut needs_level: bool = !plan.named().is_empty();
@@ -141,16 +132,7 @@ impl<'a, S: Handle> Restore<'a, S> {
             check_level(store, Level::VALUES, what).await?;
         }
         tables.check(store, &catalog).await?;
-        Ok(Self {
-            key_count,
-            expired_count,
-            indexes,
-            cluster,
-            plan,
-            catalog,
-            tables,
-            is_sealed: false,
-        })
+        Ok(Self { key_count, expired_count, indexes, cluster, plan, catalog, tables })
     }
 
     /// The checks that need no keys. They are enough for a standby, which has its keys already.
@@ -182,7 +164,6 @@ impl<'a, S: Handle> Restore<'a, S> {
             plan,
             catalog,
             tables: Tables::new(header, plan),
-            is_sealed: false,
         })
     }
 
@@ -198,6 +179,7 @@ impl<'a, S: Handle> Restore<'a, S> {
             match step {
                 Step::Clear(keyspace) => self.tables.remove(keyspace, None),
                 Step::Delete(key) => self.tables.remove(key.keyspace, Some(&key.bytes)),
+                Step::Patch(..) => {}
                 Step::Record { keyspace, record, .. } => self.tables.add(keyspace, &record),
             }
             on_record();
@@ -216,30 +198,8 @@ impl<'a, S: Handle> Restore<'a, S> {
         self.tables.definitions.clear();
     }
 
-    /// Closes the keyspaces to other clients until [`Restore::finish`]. Unless it `resumes`, they must still be empty.
-    pub async fn seal(&mut self, resumes: bool) -> Result<(), Error<S::Error>> {
-        let (store, spaces): (&S, Vec<&Space>) =
-            (&self.cluster.store, self.plan.spaces.values().collect());
-        self.is_sealed = seal::is_supported(store).await?;
-        if resumes {
-            seal::seal(
-                store,
-                &spaces.iter().map(|space| space.name.as_str()).collect::<Vec<&str>>(),
-            )
-            .await
-        } else {
-            seal_empty(self.cluster, &spaces).await
-        }
-    }
-
-    /// Opens the keyspaces to clients, and has the cluster's schedule back them up.
-    pub async fn finish(&self) -> Result<(), Error<S::Error>> {
-        request_full_backup(&self.cluster.store).await?;
-        let names: Vec<&str> = self.plan.spaces.values().map(|space| space.name.as_str()).collect();
-        seal::unseal(&self.cluster.store, &names).await
-    }
-
-    /// Makes the keyspaces, and writes the keys of the backup that was checked.
+    /// Makes the keyspaces, and writes the keys of the backup that was checked. Unlike a [job], it does not keep other
+    /// writers out.
     pub async fn write(
         &self,
         files: &dyn Files,
@@ -247,36 +207,13 @@ impl<'a, S: Handle> Restore<'a, S> {
         on_stored: impl Fn(u64),
     ) -> Result<(), Error<S::Error>> {
         let Self { cluster, plan, .. } = *self;
-        for space in plan.named() {
-            let change: KeyspaceChange = preparation(&self.catalog, space, self.is_sealed);
-            if !keyspaces::change(&cluster.store, change).await? {
-                return Err(Error::NotFollowed);
-            }
-        }
-        let catalog: Catalog = catalog::keyspaces(&cluster.store).await?.catalog;
-        let mut chain = Chain::open(files, path)?.with_source_lag(plan.source_lag_ms);
-        let now_ms: u64 = time_ahead_of_cluster(&cluster.store).await?.unwrap_or(0);
-        let mut round = Round::new(ImportOptions { now_ms, ..ImportOptions::default() });
-        // The keyspace of the round, unless that is empty.
-        let mut open: Option<&Space> = None;
-        loop {
-            let next = chain.next_record()?.map(|(key, record)| (key.keyspace, record));
-            let goes_on = |space: &Space| next.as_ref().is_some_and(|(id, _)| *id == space.id);
-            if let Some(space) =
-                open.take_if(|space| !goes_on(space) || round.is_full(cluster.sizes))
-            {
-                on_stored(round.store(cluster, id_of::<S>(&catalog, &space.name)?).await?);
-            }
-            let Some((keyspace, record)) = next else { break };
-            if self.tables.is_orphan(keyspace, &record) {
-                continue;
-            }
-            open = plan.spaces.get(&keyspace);
-            if open.is_some() {
-                round.push(record);
-            }
-        }
-        self.configure(&catalog, &chain.header).await
+        let chain = Chain::open(files, path)?;
+        let header = chain.header.clone();
+        let mut replay = Replay::new(cluster, header.cluster, None, Protection::None);
+        replay.fixed_spaces = Some(plan.spaces.clone());
+        replay.keeps_keys = true;
+        replay.load_base(chain, &|| on_stored(1)).await?;
+        replay.configure(self, &header).await
     }
 
     /// Restores settings, tables and feeds, once the keys are there.
@@ -333,33 +270,16 @@ pub struct MissingIndex {
 
 impl MissingIndex {
     /// Makes the index, and returns when it is finished.
-    ///
-    /// A backup of a past moment has the indexes of a later one, which its keys may violate. Such an index is made
-    /// without uniqueness, so that the rest can be restored, and the result is a warning about that.
     pub async fn create<S: Handle>(
         &self,
         store: &S,
-        mut on_progress: impl FnMut(&Build),
-    ) -> Result<Option<String>, S::Error> {
+        on_progress: impl FnMut(&Build),
+    ) -> Result<(), S::Error> {
         let catalog: Catalog = catalog::keyspaces(store).await?.catalog;
         let shape: Shape = moved(&self.shape, id_of::<S>(&catalog, &self.keyspace)?);
-        match kv_index::create(
-            store,
-            (&self.name, shape.clone().into(), self.is_unique),
-            &mut on_progress,
-        )
-        .await
-        {
-            Err(error) if error.kind() == Some(ErrorKind::Duplicate) => {
-                kv_index::create(store, (&self.name, shape.into(), false), on_progress).await?;
-                Ok(Some(format!(
-                    "index '{}' in keyspace '{}' is restored without uniqueness, because the keys of this backup \
-                     are older than that constraint: {error}",
-                    self.name, self.keyspace
-                )))
-            }
-            result => result.map(|_| None),
-        }
+        kv_index::create(store, (&self.name, shape.into(), self.is_unique), on_progress)
+            .await
+            .map(drop)
     }
 }
 

@@ -26,13 +26,11 @@ fn fingerprint(record: Record) -> u128 {
 }
 
 /// Fails if a target keyspace has a key or an element that the backup lacks. *Nothing is changed.*
-///
-/// # Errors
-/// Also those of the store and of the files.
-pub async fn check_resumable<S: Handle>(
+pub(super) async fn check_resumable<S: Handle>(
     cluster: &Cluster<S>,
     mut chain: Chain,
     plan: &Plan,
+    on_record: impl Fn(),
 ) -> Result<(), Error<S::Error>> {
     let catalog = catalog::keyspaces(&cluster.store).await?.catalog;
     let mut next =
@@ -63,6 +61,7 @@ pub async fn check_resumable<S: Handle>(
                         foreign.remove(&fingerprint(record));
                     }
                     ahead = next()?;
+                    on_record();
                 }
                 if !foreign.is_empty() {
                     let what = format!(

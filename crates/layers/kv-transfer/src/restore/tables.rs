@@ -17,7 +17,7 @@ use crate::Error;
 use crate::file::{Header, Space};
 use crate::record::{Item, Record};
 
-pub(super) struct Tables {
+pub(crate) struct Tables {
     /// The id of `kv.system` in the backup.
     system: Option<KeyspaceId>,
     /// True if `kv.system` itself is restored, which writes the definitions.
@@ -29,7 +29,7 @@ pub(super) struct Tables {
 }
 
 impl Tables {
-    pub(super) fn new(header: &Header, plan: &Plan) -> Self {
+    pub(crate) fn new(header: &Header, plan: &Plan) -> Self {
         let system =
             header.keyspaces.iter().find(|space| space.name == SYSTEM).map(|space| space.id);
         let has_system: bool =
@@ -47,7 +47,7 @@ impl Tables {
     }
 
     /// Returns whether a record defines a table of a keyspace that had been dropped when the backup was taken.
-    pub(super) fn is_orphan(&self, keyspace: KeyspaceId, record: &Record) -> bool {
+    pub(crate) fn is_orphan(&self, keyspace: KeyspaceId, record: &Record) -> bool {
         self.has_system
             && Some(keyspace) == self.system
             && defined_by(&record.key).is_some_and(|(owner, _)| !self.names.contains_key(owner))

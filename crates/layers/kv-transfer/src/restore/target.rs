@@ -12,6 +12,7 @@ use super::{id_of, refuse};
 use crate::cluster::Cluster;
 use crate::file::Space;
 use crate::leased::is_local_state;
+use crate::mutants::Mutant;
 use crate::{Error, seal};
 
 pub(super) async fn check_target<S: Handle>(
@@ -100,7 +101,7 @@ pub(crate) fn preparation(
     Space { name, settings, .. }: &Space,
     is_sealed: bool,
 ) -> KeyspaceChange {
-    let can_be_sealed: bool = kind(settings).is_empty() && !SYSTEM_NAMES.contains(&name.as_str());
+    let can_be_sealed: bool = !SYSTEM_NAMES.contains(&name.as_str());
     let seal: Vec<Setting> = Vec::from_iter((is_sealed && can_be_sealed).then_some(seal::SEAL));
     match catalog.named(name) {
         Ok(_) => KeyspaceChange::Alter(name.clone(), [lifted(settings), seal].concat()),
@@ -117,23 +118,43 @@ pub(crate) async fn seal_empty<S: Handle>(
     spaces: &[&Space],
 ) -> Result<(), Error<S::Error>> {
     let store: &S = &cluster.store;
-    let check = async || {
+    let check = || async {
         let catalog: Catalog = catalog::keyspaces(store).await?.catalog;
         for space in spaces {
             check_target(cluster, &catalog, space, false).await?;
         }
         Ok::<(), Error<S::Error>>(())
     };
-    // A restore that is aimed at a cluster in use must not stop its writers even for a moment.
-    check().await?;
+    seal_if(cluster, spaces, check).await
+}
+
+/// Seals keyspaces whose keys pass a check, and changes nothing if they do not.
+pub(super) async fn seal_if<S: Handle, F: Future<Output = Result<(), Error<S::Error>>>>(
+    cluster: &Cluster<S>,
+    spaces: &[&Space],
+    check: impl Fn() -> F,
+) -> Result<(), Error<S::Error>> {
+    let store = &cluster.store;
     let mut names: Vec<&str> = spaces.iter().map(|space| space.name.as_str()).collect();
-    let sealed_before: Vec<String> = seal::sealed_keyspaces(store).await?;
-    seal::seal(store, &names).await?;
-    // The first read waits for the transactions that were admitted before the seal, and the second sees their keys.
-    let mut checked: Result<(), Error<S::Error>> = check().await;
-    if checked.is_ok() {
-        checked = check().await;
+    let sealed_before = seal::sealed_keyspaces(store).await?;
+    let catalog = catalog::keyspaces(store).await?.catalog;
+    // A restore that is aimed at a cluster in use must not stop its writers even for a moment.
+    if names.iter().any(|name| !seal::is_closed(&catalog, name)) {
+        check().await?;
     }
+    seal::seal(store, &names).await?;
+    planted!(Mutant::EmptyBeforeSeal, return Ok(()));
+    let recheck = async {
+        // A read waits for the transactions that were admitted before the seal, so the check sees their keys.
+        let at = catalog::timestamp(store).await?;
+        for name in &names {
+            if let Ok(id) = id_of::<S>(&catalog, name) {
+                cluster.list(&mut Some(KeyRange::from(..).within(id)), at, 1).await?;
+            }
+        }
+        check().await
+    };
+    let checked = recheck.await;
     if checked.is_err() {
         names.retain(|name| sealed_before.iter().all(|sealed| sealed != name));
         seal::unseal(store, &names).await?;

@@ -3,13 +3,16 @@
 use kv_task::Handle;
 use kv_task::catalog::{self, Hold};
 use kv_types::id::Timestamp;
+use kv_types::level::FormatLevel;
 use kv_types::time::Instant;
 
 use super::record::{Record, Series};
 use super::{Job, RETRY_MAX, Scheduler};
 use crate::Error;
-use crate::continuous::{ChangeFile, capture, enable_feeds};
+use crate::cluster::has_level;
+use crate::continuous::{Basis, ChangeFile, capture, enable_feeds};
 use crate::file::{Entry, Flaw, Header, Tally, Upload, Writer};
+use crate::leased::Omitted;
 use crate::take::describe;
 
 /// A smaller lag of cluster time is ordinary clock skew, and is not recorded.
@@ -26,6 +29,8 @@ struct Position {
     is_foreign: bool,
     /// The start of the empty files that end with it, and their number.
     idle: Option<(Timestamp, u32)>,
+    /// The keys that it has left out; none unless this runner has just written it.
+    omitted: Option<Omitted>,
 }
 
 impl<S: Handle> Scheduler<S> {
@@ -51,18 +56,18 @@ impl<S: Handle> Scheduler<S> {
     /// The moment that the next change file must start from; none before the first full backup.
     async fn resume_point(&self) -> Result<Option<Position>, Error<S::Error>> {
         let (id, shelf) = self.shelf().await?;
-        let Some((_, base)) = shelf.backups.last() else { return Ok(None) };
+        let Some((_, base)) = shelf.backups.iter().rfind(|backup| shelf.can_be_base(backup)) else {
+            return Ok(None);
+        };
         let list =
             |after: Timestamp| ChangeFile::list(&*self.storage, &self.schedule.directory, after);
         let mut listed: Vec<ChangeFile> = list(base.at)?;
-        let run: Vec<ChangeFile> = ChangeFile::reachable(&listed, base.at);
-        if run.len() < 2 {
+        // A standby needs the files to connect even where a full backup is newer than the last of them.
+        if listed.len() < 2 {
             listed = list(Timestamp(0))?;
         }
-        // A standby needs the files to connect even where a full backup is newer than the last of them.
-        let before: Option<&ChangeFile> = listed.iter().rfind(|file| file.to <= base.at);
         // The previous runner may have died before it had verified its last file.
-        let mut candidates = before.into_iter().chain(&run).rev().take(2);
+        let mut candidates = listed.iter().rev().take(2);
         let found: Option<Header> =
             candidates.find_map(|file| file.verify(&*self.storage, id).ok());
         let header: Header = found.unwrap_or_else(|| base.clone());
@@ -72,13 +77,13 @@ impl<S: Handle> Scheduler<S> {
         let points: Vec<Timestamp> = points.filter(|at| *at >= header.at).collect();
         let full: Record = Record::read(&self.cluster, Series::Full).await?;
         let changes: Record = Record::read(&self.cluster, Series::Changes).await?;
-        let is_foreign: bool =
-            points.iter().any(|at| !full.contains(*at) && !changes.contains(*at));
+        let is_foreign = points.iter().any(|at| !full.contains(*at) && !changes.contains(*at))
+            || shelf.check_none_newer(header.wall_ms(), Timestamp::MAX).is_err();
         self.check_time_is_after(points.into_iter().max().unwrap_or_default()).await?;
         if !is_foreign {
             self.reach(header.wall_ms());
         }
-        Ok(Some(Position { header, lag_ms: 0, is_foreign, idle: None }))
+        Ok(Some(Position { header, lag_ms: 0, is_foreign, idle: None, omitted: None }))
     }
 
     async fn save_changes(
@@ -113,11 +118,13 @@ impl<S: Handle> Scheduler<S> {
         let lag_ms: u64 = Some(clock_ms.saturating_sub(header.at.millis()))
             .filter(|it| *it > LAG_MS_MIN)
             .unwrap_or(0);
-        let file = ChangeFile::new(&self.schedule.directory, from, header.at, lag_ms);
+        let basis = self.basis(previous).await?;
+        let has_patches = matches!(basis, Basis::Exactly(..));
+        let file =
+            ChangeFile::new(&self.schedule.directory, [from, header.at], lag_ms, has_patches);
         let mut upload: Box<dyn Upload> = self.storage.create(&file.path).map_err(Error::Output)?;
-        let has_changes: bool =
-            capture(&self.cluster, [&previous.header, &header], previous.is_foreign, &mut upload)
-                .await?;
+        let (has_changes, omitted) =
+            capture(&self.cluster, (&file, &header), basis, &mut upload).await?;
         let verified: Option<Timestamp> = (!previous.is_foreign).then_some(from);
         let record = Record { verified, pending: Some(header.at), ..Record::default() };
         record.write(&self.cluster, Series::Changes).await?;
@@ -126,7 +133,7 @@ impl<S: Handle> Scheduler<S> {
 
         let (idle_since, idle_count) = previous.idle.unwrap_or((from, 0));
         let idle: Option<(Timestamp, u32)> = (!has_changes).then_some((idle_since, idle_count + 1));
-        let position = Position { header, lag_ms, is_foreign: false, idle };
+        let position = Position { header, lag_ms, is_foreign: false, idle, omitted: Some(omitted) };
         // The single files are all there, so a restore works without this one.
         if has_changes && idle_count % SPAN_FILES >= SPAN_FILES_MIN {
             _ = self.span(idle_since, previous);
@@ -136,15 +143,38 @@ impl<S: Handle> Scheduler<S> {
         Ok(position)
     }
 
+    /// Decides what the next file may assume, once its end is chosen.
+    ///
+    /// A restore must be able to enter the files from a full backup, and a standby from the last file of another
+    /// runner. So the file that spans either has no patches. If two runners miss each other, the audit finds the gap.
+    async fn basis<'a>(&self, previous: &'a Position) -> Result<Basis<'a>, S::Error> {
+        if previous.is_foreign {
+            return Ok(Basis::Unknown);
+        }
+        let may_patch = self.schedule.writes_patches && self.state().full_at <= previous.header.at;
+        Ok(match &previous.omitted {
+            Some(omitted)
+                if may_patch && has_level(&self.cluster.store, FormatLevel::BULK_READS).await? =>
+            {
+                Basis::Exactly(&previous.header, omitted)
+            }
+            _ => Basis::Since(&previous.header),
+        })
+    }
+
     /// Writes one empty file over an idle period, which a restore takes instead of thousands. The single ones are
     /// still needed: by each, a standby learns that the source has no further changes.
     fn span(&self, from: Timestamp, end: &Position) -> Result<(), Flaw> {
         let header = Header { base: Some(from), ..end.header.clone() };
-        let file = ChangeFile::new(&self.schedule.directory, from, header.at, end.lag_ms);
+        let file = ChangeFile::new(&self.schedule.directory, [from, header.at], end.lag_ms, false);
         let write = || {
             let mut upload: Box<dyn Upload> = self.storage.create(&file.path)?;
-            let mut writer =
-                Writer::of_changes(&mut upload, &header, self.cluster.sizes.block_bytes)?;
+            let mut writer = Writer::of_changes(
+                &mut upload,
+                &header,
+                file.version(),
+                self.cluster.sizes.block_bytes,
+            )?;
             writer.push(Entry::End(Tally::default())).map(|()| upload)
         };
         let upload: Box<dyn Upload> = write().map_err(|error| Flaw::of(&file.path, error))?;

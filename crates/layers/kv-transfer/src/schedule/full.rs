@@ -195,7 +195,10 @@ impl<S: Handle> Scheduler<S> {
         backup: &mut Backup<'_, S>,
         record: Record,
     ) -> Result<(), Error<S::Error>> {
-        let attempt = backup.attempt(&*self.storage, None).await?;
+        let earlier = std::mem::replace(&mut self.state().full_at, Timestamp::MAX);
+        let attempt = backup.attempt(&*self.storage, None).await;
+        self.state().full_at = attempt.as_ref().map_or(earlier, |attempt| attempt.header.at);
+        let attempt = attempt?;
         let (header, directory) = (attempt.header.clone(), &self.schedule.directory);
         // Before the keys are read, so that a restore which ends meanwhile takes the backup off the record.
         let pending = Record { pending: Some(header.at), ..record };
@@ -224,7 +227,7 @@ impl<S: Handle> Scheduler<S> {
 
     /// Deletes the backups that the newest one, which is verified, makes unnecessary, and their change files.
     fn prune(&self, shelf: &Shelf) -> Result<(), Flaw> {
-        let Some((paths, oldest)) = retention::expired(&shelf.backups, self.schedule.keep) else {
+        let Some((paths, oldest)) = retention::expired(&shelf.backups, &self.schedule) else {
             return Ok(());
         };
         let directory: &Path = &self.schedule.directory;

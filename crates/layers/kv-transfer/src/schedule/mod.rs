@@ -59,6 +59,11 @@ pub struct Schedule {
     pub clock: fn() -> SystemTime,
     /// The address of this node. It stops running the backups once it has left the cluster.
     pub member: Option<Address>,
+    /// True if change files hold only the changed elements of large values. Release 0.4.0 cannot read those.
+    pub writes_patches: bool,
+    /// True if this node has started from a copy of its disk. Copies of different moments can have the [record] of a
+    /// file without all commits in it.
+    pub is_rolled_back: bool,
 }
 
 impl Schedule {
@@ -76,6 +81,8 @@ impl Schedule {
             continuous,
             clock: || SystemTime::UNIX_EPOCH,
             member: None,
+            writes_patches: false,
+            is_rolled_back: false,
         }
     }
 }
@@ -98,6 +105,8 @@ struct State {
     /// Problems that do not stop the backups: a destination that has lost files, and one that cannot be pruned.
     warnings: [Option<String>; 2],
     progress_keys: Option<u64>,
+    /// The moment of the last full backup that was begun; [`Timestamp::MAX`] while that is being chosen.
+    full_at: Timestamp,
     /// For each [`Job`], the number of failures in a row, and the last one.
     failures: [(u32, Option<String>); 3],
 }
@@ -144,6 +153,9 @@ impl<S: Handle> Scheduler<S> {
 
     /// The loop that competes for the lock.
     pub async fn run_election(&self) {
+        while self.schedule.is_rolled_back && record::forget_all(&self.cluster).await.is_err() {
+            self.cluster.store.sleep(TICK).await;
+        }
         loop {
             let result = self.hold_lock().await.map(|()| TICK).map_err(Error::Store);
             self.cluster.store.sleep(self.note(Job::Lock, result).min(LEASE)).await;

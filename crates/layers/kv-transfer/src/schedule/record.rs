@@ -8,11 +8,12 @@ use kv_router::Call;
 use kv_task::{Handle, answer, catalog};
 use kv_types::id::{KeyspaceId, Timestamp};
 use kv_types::op::{Key, Value, WriteOp};
-use kv_types::{codec, lease};
+use kv_types::{codec, lease, planted};
 use serde::{Deserialize, Serialize};
 
 use crate::cluster::Cluster;
 use crate::continuous::PROGRESS_PREFIX;
+use crate::mutants::Mutant;
 use crate::seal::is_denial;
 
 /// The two kinds of files have a record each, because they are written at the same time.
@@ -59,8 +60,19 @@ impl Record {
     }
 
     pub(super) fn contains(&self, file: Timestamp) -> bool {
+        planted!(Mutant::RecordNotChecked, return true);
+        planted!(
+            Mutant::RecordComparedByOrder,
+            return self.verified.or(self.pending).is_some_and(|at| at <= file)
+        );
         [self.verified, self.pending].contains(&Some(file))
     }
+}
+
+/// Makes the next runner build on no existing file.
+pub(super) async fn forget_all<S: Handle>(cluster: &Cluster<S>) -> Result<(), S::Error> {
+    Record::default().write(cluster, Series::Changes).await?;
+    Record::default().write(cluster, Series::Full).await
 }
 
 /// Makes a schedule take a full backup now, if the user may: a restore has replaced what its backups show.

@@ -6,16 +6,20 @@ use std::path::PathBuf;
 use kv_types::id::Timestamp;
 use kv_types::planted;
 
+use super::Schedule;
 use crate::chain::is_scheduled;
 use crate::file::Header;
 
-/// The backups beyond the newest `keep` full ones, and the oldest of those that stay. Manual backups neither count nor
-/// go, and the backups that they build on stay too.
+/// The backups to delete, and the oldest scheduled one that stays. Manual backups neither count nor go, and the backups
+/// that they build on stay too.
+///
+/// The newest `keep` full backups stay. Restores and repairs cause extra ones, which must not shorten the time that can
+/// be recovered, so the newest `keep` that are a whole period apart stay as well.
 ///
 /// Releases before 0.5.0 did not mark scheduled backups, so generated names from before the first marked one count.
 pub(super) fn expired(
     backups: &[(PathBuf, Header)],
-    keep: usize,
+    schedule: &Schedule,
 ) -> Option<(Vec<PathBuf>, Timestamp)> {
     let first: usize = backups.iter().position(is_scheduled)?;
     let is_own = |(place, backup): &(usize, &(PathBuf, Header))| {
@@ -23,14 +27,21 @@ pub(super) fn expired(
             || *place < first && backup.0.ends_with(backup.1.file_name())
             || planted!(ManualBackupPruned)
     };
-    let own = || backups.iter().enumerate().filter(is_own);
-    let mut oldest: Timestamp =
-        own().filter(|(_, (_, it))| it.base.is_none()).nth_back(keep - 1)?.1.1.at;
-    planted!(BasePruned, oldest = oldest.after(1));
+    let own = backups.iter().enumerate().filter(is_own).map(|(_, (_, header))| header);
+    let full: Vec<Timestamp> =
+        own.filter(|header| header.base.is_none()).map(|header| header.at).collect();
+    let mut recent_from = full[full.len().checked_sub(schedule.keep)?];
+    let mut regular = full;
+    let period_ms = schedule.every.as_millis() as u64;
+    regular.dedup_by(|later, earlier| later.millis() - earlier.millis() < period_ms);
+    regular.drain(..regular.len().saturating_sub(schedule.keep));
+    let oldest = *regular.first()?;
+    planted!(BasePruned, (recent_from, regular) = (recent_from.after(1), Vec::new()));
     let (mut paths, mut needed): (Vec<PathBuf>, BTreeSet<Timestamp>) = Default::default();
     // Newest first, so that an interruption leaves no incremental backup without its base.
     for entry @ (_, (path, header)) in backups.iter().enumerate().rev() {
-        if is_own(&entry) && header.at < oldest && !needed.contains(&header.at) {
+        let is_old = header.at < recent_from && !regular.contains(&header.at);
+        if is_own(&entry) && is_old && !needed.contains(&header.at) {
             paths.push(path.clone());
         } else {
             needed.extend(header.base);

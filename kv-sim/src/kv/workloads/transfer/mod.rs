@@ -6,6 +6,7 @@
 
 mod backups;
 mod bucket;
+mod careless;
 mod imports;
 mod model;
 mod recovery;
@@ -36,6 +37,8 @@ use crate::scenario::{Scenario, WorkloadKind};
 const BUSY: &str = "busy";
 /// The keyspace of accounts whose balances add up to zero.
 const BANK: &str = "bank";
+/// The keyspace that only the operator of [`recovery`] writes, so that it can be rolled back.
+const LEDGER: &str = "ledger";
 /// A lifetime that outlasts the run.
 const LONG_MS: u64 = 100_000_000;
 /// The pause before another try.
@@ -75,7 +78,8 @@ impl Workload for Transfer {
             .then_some(scenario.cluster.nodes.into());
         tasks::client(scenario, &boot, |store| {
             let reader = Reader { store: store.clone(), key_count: scenario.workload.keys, quorum };
-            Program { store, reader, rng, scenario: scenario.clone() }.run(*self, share)
+            Program { store, reader, rng, scenario: scenario.clone(), has_undeleted: false }
+                .run(*self, share)
         })
     }
 
@@ -96,6 +100,8 @@ struct Program {
     reader: Reader,
     rng: Rng,
     scenario: Scenario,
+    /// True once an undelete was judged, which each run of [`recovery`] must reach.
+    has_undeleted: bool,
 }
 
 impl Program {

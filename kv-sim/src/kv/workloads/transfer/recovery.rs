@@ -1,10 +1,12 @@
 //! The workload `recovery`: scheduled and continuous backups, standbys, point-in-time restores and undelete.
 //!
 //! The first client runs two schedulers that crash, on a [bucket](super::bucket) that fails. The others write values of
-//! all types, and transfer money. A standby of each keyspace goes through every restore point, and must equal the
-//! source's snapshot of that moment.
+//! all types, and transfer money. A standby of each keyspace follows the restore points, and must equal the
+//! source's snapshot of that moment. The operator is [careless](super::careless).
 
+use std::any::Any;
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,9 +17,9 @@ use kv_core::id::{KeyspaceId, Timestamp};
 use kv_core::keyspace::KeyspaceChange;
 use kv_core::op::{Key, KeyRange, Value, WriteOp};
 use kv_task::{Handle as _, Store as _, race};
+use kv_transfer::job::{Existing, Job, Mode, Request, Source};
 use kv_transfer::{
-    Archive, Chain, ChangeFile, Cluster, Error, Plan, Replay, Restore, RestorePoint, Schedule,
-    Scheduler, Shelf, Undelete,
+    Archive, Chain, ChangeFile, Cluster, Error, Schedule, Scheduler, Shelf, Undelete,
 };
 use kv_watch::Leases;
 
@@ -25,27 +27,41 @@ use super::bucket::Bucket;
 use super::model::State;
 use super::tasks::{self, Proof};
 use super::tool::Tool;
-use super::{BANK, BUSY, Failure, Program, Result};
+use super::{BANK, BUSY, Failure, LEDGER, Program, Result, careless};
 use crate::engine::{Draw as _, Rng};
 
 pub(super) const CHECK: &str = "restore-points";
 pub(super) const UNDELETE_CHECK: &str = "undelete";
 const KEEP: usize = 2;
 
-type Files = BTreeMap<PathBuf, Bytes>;
+pub(super) type Files = BTreeMap<PathBuf, Bytes>;
 
-fn directory() -> &'static Path {
+pub(super) fn directory() -> &'static Path {
     Path::new("bucket")
+}
+
+/// A restore of one keyspace under another name, which may continue an earlier run.
+pub(super) fn request(source: Source, mode: Mode, [only, into]: [&str; 2]) -> Request {
+    let mut request = Request::new(source, mode);
+    request.existing = Existing::Resume;
+    request.only = Some(only.into());
+    request.into = Some(into.into());
+    request
+}
+
+fn point(at: Timestamp) -> Source {
+    Source::Directory(directory().into(), Some(at))
 }
 
 /// A node with a schedule, which crashes and restarts.
 async fn run_node(tool: Cluster<Tool>, bucket: Bucket, mut rng: Rng) {
-    let schedule = Schedule::new(
+    let mut schedule = Schedule::new(
         directory().into(),
         Duration::from_secs(7),
         KEEP,
         Some(Duration::from_millis(1_500)),
     );
+    schedule.writes_patches = rng.chance(750_000);
     loop {
         tool.store.sleep(Duration::from_micros(rng.between(1, 500_000))).await;
         let store: Tool = tool.store.restarted(rng.between(100, 1_500));
@@ -60,10 +76,10 @@ async fn run_node(tool: Cluster<Tool>, bucket: Bucket, mut rng: Rng) {
 }
 
 /// Work of a tool that has died would keep retrying its calls.
-async fn until_death(
+pub(super) async fn until_death<T>(
     tool: &Tool,
-    work: impl Future<Output = Result<(), Failure>>,
-) -> Result<(), Failure> {
+    work: impl Future<Output = Result<T, Failure>>,
+) -> Result<T, Failure> {
     race(work, async {
         tool.death().await;
         Err(CallError::Unavailable { last: None }.into())
@@ -75,41 +91,49 @@ impl Program {
     pub(super) async fn recover(&mut self) -> Result {
         self.insist(|| self.prepare()).await?;
         self.change(KeyspaceChange::Create(BANK.into(), Vec::new())).await?;
+        self.change(KeyspaceChange::Create(LEDGER.into(), Vec::new())).await?;
+        let ledger = self.insist(|| self.id_of(LEDGER)).await?;
         // Without lease expiry, the first runner that crashes would hold the lock forever.
         let store: Tool = self.tool(None).store;
         let leases: Leases<Tool> = self.insist(|| Leases::open(store.clone())).await?;
         let _reaper = store.spawn(async move { match leases.reap().await {} });
         let bucket = Bucket::new(Rng::fork(self.rng.next_u64(), "bucket", 0));
-        let _nodes = [0, 1].map(|node| {
-            let (tool, rng) = (self.tool(None), Rng::fork(self.rng.next_u64(), "node", node));
-            tool.store.clone().spawn(run_node(tool, bucket.clone(), rng))
-        });
+        let mut nodes = self.start_nodes(&bucket, None);
         let (mut checked, mut seen): (Timestamp, BTreeSet<PathBuf>) = Default::default();
-        let mut has_manual: bool = false;
+        let mut manual: Vec<PathBuf> = Vec::new();
+        let mut copied_at = self.insist(|| tasks::timestamp(&self.store)).await?;
+        let mut has_rolled_back = false;
         while self.store.next_operation(700_000_000, &mut self.rng).await {
             self.store.cancel_crash();
             bucket.state().failure_rate = [0, 0, 0, 0, 30_000, 1_000_000][self.rng.index(6)];
-            if self.rng.chance(100_000)
-                && let Ok(keyspace) = self.id_of(BANK).await
-            {
-                _ = kv_watch::set_feed(&self.store, keyspace, None).await;
+            _ = self.write_ledger(ledger).await;
+            match self.rng.below(10) {
+                0 => {
+                    let keyspace = self.insist(|| self.id_of(BANK)).await?;
+                    _ = kv_watch::set_feed(&self.store, keyspace, None).await;
+                }
+                1 if !seen.is_empty() => {
+                    manual.extend(self.back_up_by_hand(&bucket, copied_at).await)
+                }
+                2 => _ = self.watch_ledger(ledger).await,
+                3 | 4 => copied_at = tasks::timestamp(&self.store).await.unwrap_or(copied_at),
+                5 | 6 if checked > copied_at && !has_rolled_back => {
+                    drop(nodes);
+                    // Their last requests must be over.
+                    store.sleep(store.time_limit()).await;
+                    let period = self.roll_back(ledger, copied_at).await.ok();
+                    nodes = self.start_nodes(&bucket, period.map(|period| (ledger, period)));
+                    has_rolled_back = true;
+                }
+                _ => {}
             }
-            // An operator keeps a copy of a backup under a name of their own.
-            let manual: PathBuf = directory().join("before-upgrade.kvb");
-            let first = bucket
-                .state()
-                .files
-                .iter()
-                .find(|(path, _)| path.extension().is_some_and(|it| it == "kvb"))
-                .map(|it| it.1.clone());
-            let is_kept: bool = !has_manual || bucket.state().files.contains_key(&manual);
-            self.expect(CHECK, is_kept, "a manual backup was pruned");
-            if let Some(content) = first.filter(|_| !has_manual) {
-                has_manual = bucket.state().files.insert(manual.clone(), content).is_none();
-            }
-            let mut files: Files = bucket.state().files.clone();
-            files.remove(&manual);
-            let result = self.check_round(files, &mut checked, &mut seen).await;
+            let files: Files = bucket.state().files.clone();
+            self.expect(
+                CHECK,
+                manual.iter().all(|path| files.contains_key(path)),
+                "a manual backup was pruned",
+            );
+            let result = self.check_round(files, &manual, &mut checked, &mut seen).await;
             // A write of a tool that has died may still move the fence.
             if !matches!(result, Err(Error::Fenced)) {
                 self.has_succeeded(CHECK, result).await;
@@ -118,97 +142,147 @@ impl Program {
         Ok(())
     }
 
+    fn start_nodes(
+        &mut self,
+        bucket: &Bucket,
+        undone: Option<(KeyspaceId, Range<Timestamp>)>,
+    ) -> [Box<dyn Any + Send + Sync>; 2] {
+        [0, 1].map(|node| {
+            let (mut tool, rng) = (self.tool(None), Rng::fork(self.rng.next_u64(), "node", node));
+            tool.store.undone = undone.clone();
+            tool.store.clone().spawn(run_node(tool, bucket.clone(), rng))
+        })
+    }
+
     async fn check_round(
         &mut self,
-        mut files: Files,
+        files: Files,
+        manual: &[PathBuf],
         checked: &mut Timestamp,
         seen: &mut BTreeSet<PathBuf>,
     ) -> Result<(), Failure> {
-        let shelf: Shelf = Shelf::of(&files, directory())?;
-        seen.extend(shelf.backups.iter().map(|(path, _)| path.clone()));
+        let backups = Shelf::of(&files, directory())?.backups;
+        let scheduled: Vec<_> = backups.iter().filter(|(path, _)| !manual.contains(path)).collect();
+        seen.extend(scheduled.iter().map(|(path, _)| path.clone()));
         self.expect(
             CHECK,
-            shelf.backups.len() >= KEEP.min(seen.len()),
+            scheduled.len() >= KEEP.min(seen.len()),
             "a full backup was pruned too early",
         );
-
-        shelf.backups.iter().try_for_each(|(path, _)| Chain::open(&files, path)?.verify())?;
-        let Some((_, oldest)) = shelf.backups.first() else { return Ok(()) };
+        backups.iter().try_for_each(|(path, _)| Chain::open(&files, path)?.verify())?;
+        let Some((_, oldest)) = scheduled.first() else { return Ok(()) };
         let changes: Vec<ChangeFile> = ChangeFile::list(&files, directory(), oldest.at)?;
-        let mut points: Vec<Timestamp> = shelf
-            .backups
-            .iter()
-            .map(|(_, it)| it.at)
-            .chain(changes.iter().map(|it| it.to))
-            .collect();
+        let mut points: Vec<Timestamp> = changes.iter().map(|file| file.to).collect();
+        points.extend(backups.iter().map(|(_, header)| header.at));
         points.sort_unstable();
-        for at in &points[points.partition_point(|at| at <= checked)..] {
-            let point = RestorePoint::find(&files, directory(), *at)?;
-            self.expect(CHECK, point.header.at == *at, "a restore point cannot be reached");
-            for name in [BUSY, BANK] {
-                self.replay(&files, &point, (name, &format!("{name}.standby")), false).await?;
+        // Before the standbys, which may be far behind.
+        let name: String = format!("restored.{}", self.store.now().as_nanos());
+        let result = match self.rng.below(if self.has_undeleted { 6 } else { 1 }) {
+            1 => self.resume_with_another_backup(&files, &name).await,
+            2 => self.restore_into_used_keyspace(&files, &name).await,
+            _ => self.restore_from_damaged_files(files.clone(), &points, &name).await,
+        };
+        self.change(KeyspaceChange::Purge(name)).await?;
+        result?;
+        let new = &points[points.partition_point(|at| at <= checked)..];
+        for at in new {
+            let reached = Archive::open(&files, directory())?.find(&files, *at)?.header.at;
+            self.expect(CHECK, reached == *at, "a restore point cannot be reached");
+        }
+        // They stop at two points of a round, and pass through the others.
+        for at in new.iter().rev().step_by(new.len().div_ceil(2).max(1)).rev() {
+            for name in [BUSY, BANK, LEDGER] {
+                let follow = request(point(*at), Mode::Follow, [name, &format!("{name}.standby")]);
+                self.restore_and_compare(&files, &follow).await?;
             }
             *checked = *at;
         }
-        // With files missing or corrupt, a restore must fail, or still reach the point that was asked for.
-        let goal: Timestamp = points[self.rng.index(points.len())];
-        for _ in 0..self.rng.below(3) {
-            let path: PathBuf =
-                files.keys().nth(self.rng.index(files.len())).expect("there is one").clone();
-            let mut content: Vec<u8> = files[&path].to_vec();
-            let place: usize = self.rng.index(content.len());
-            content[place] ^= 1;
-            // Nothing may be left to tell of the goal if its own file is gone.
-            let is_removed: bool = self.rng.chance(500_000)
-                && changes.iter().any(|it| it.path == path && it.to != goal);
-            _ = if is_removed { files.remove(&path) } else { files.insert(path, content.into()) };
-        }
-        let Ok(point) = Archive::open(&files, directory())?.find_intact(&files, goal) else {
-            return Ok(());
-        };
-        self.expect(
-            CHECK,
-            point.header.at == goal,
-            "a restore has silently gone to an earlier point",
-        );
-        let name: String = format!("restored.{}", self.store.now().as_nanos());
-        let mut result = self.replay(&files, &point, (BUSY, &name), true).await;
-        if result.is_ok() {
-            result = self.check_undelete(&name).await;
-        }
-        self.change(KeyspaceChange::Purge(name)).await?;
-        result
+        Ok(())
     }
 
-    /// Brings a copy of a keyspace to a restore point, with tools that die, and compares it with the source.
-    async fn replay(
+    /// With files missing or corrupt, a restore must fail or still reach its point. It must not fail for a point that
+    /// `verify` accepts.
+    async fn restore_from_damaged_files(
+        &mut self,
+        mut files: Files,
+        points: &[Timestamp],
+        name: &str,
+    ) -> Result<(), Failure> {
+        let goal: Timestamp = points[self.rng.index(points.len())];
+        let mut mode = Mode::Restore;
+        if self.has_undeleted && self.rng.chance(250_000) {
+            let start = points[self.rng.index(points.len())];
+            self.follow_to_the_end(&files, start, name).await?;
+            mode = Mode::Promote { waits_for_source: false };
+        }
+        self.damage_files(&mut files, goal);
+        let accepted = careless::verify(&files).ok().flatten();
+        if let Err(flaw) = Archive::open(&files, directory())?.find_intact(&files, goal) {
+            let is_accepted = accepted.is_some_and(|[first, last]| (first..=last).contains(&goal));
+            self.expect(
+                CHECK,
+                !is_accepted,
+                &format!("verify accepts a point that cannot be restored: {}", flaw.0),
+            );
+            return Ok(());
+        }
+        let reached =
+            self.restore_and_compare(&files, &request(point(goal), mode, [BUSY, name])).await?;
+        self.expect(CHECK, reached == goal, "a restore has silently gone to an earlier point");
+        self.check_undelete(name).await
+    }
+
+    async fn follow_to_the_end(
         &mut self,
         files: &Files,
-        point: &RestorePoint,
-        (only, into): (&str, &str),
-        completes: bool,
+        start: Timestamp,
+        name: &str,
     ) -> Result<(), Failure> {
-        let plan: Plan = Plan::of::<CallError>(&point.header, Some(only), Some(into))?;
-        let run = async |tool: Cluster<Tool>, is_last: bool| {
-            let mut replay = Replay::open(&tool, point.header.cluster, Some((only, into))).await?;
-            replay.advance(files, directory(), point, || {}).await?;
-            if completes {
-                let restore = Restore::check_header(&tool, (&point.header, &plan), true).await?;
-                replay.configure(&restore, &point.header).await?;
-                for index in &restore.indexes {
-                    index.create(&tool.store, |_| {}).await?;
-                }
+        let (tool, request) = (self.tool(None), request(point(start), Mode::Follow, [BUSY, name]));
+        let follow = async {
+            let mut job = Job::open(&tool, files, &request, &|_| {}).await?;
+            job.load().await?;
+            job.catch_up().await?;
+            Ok(job.header().at)
+        };
+        let reached = until_death(&tool.store, follow).await?;
+        self.compare(files, &request, reached).await
+    }
+
+    /// Runs a restore, perhaps after a run that dies, and returns its point.
+    pub(super) async fn restore_and_compare(
+        &mut self,
+        files: &Files,
+        request: &Request,
+    ) -> Result<Timestamp, Failure> {
+        let run = async |tool: Cluster<Tool>, finishes: bool| {
+            let mut job = Job::open(&tool, files, request, &|_| {}).await?;
+            job.load().await?;
+            if finishes {
+                job.finish().await?;
             }
-            if completes && is_last { replay.complete().await } else { Ok(()) }
+            Ok(job.header().at)
         };
         if self.rng.chance(300_000) {
-            let tool: Cluster<Tool> = self.tool(Some(60));
+            let tool: Cluster<Tool> = self.tool(Some(100));
             _ = until_death(&tool.store.clone(), run(tool, false)).await;
         }
         let tool: Cluster<Tool> = self.tool(None);
-        until_death(&tool.store.clone(), run(tool, true)).await?;
-        let (mut expected, found) =
-            (self.reader.state(only, point.header.at).await?, self.reader.present(into).await?);
+        let at = until_death(&tool.store.clone(), run(tool, request.mode != Mode::Follow)).await?;
+        self.compare(files, request, at).await.map(|()| at)
+    }
+
+    /// Compares the copy of a keyspace with the source's snapshot.
+    async fn compare(
+        &self,
+        files: &Files,
+        request: &Request,
+        at: Timestamp,
+    ) -> Result<(), Failure> {
+        let [only, into] =
+            [&request.only, &request.into].map(|name| name.as_deref().unwrap_or_default());
+        let mut expected = self.reader.state(only, at).await?;
+        let found = self.reader.present(into).await?;
         if only == BANK {
             let balances = found.keys.values().flat_map(|account| account.elements.keys());
             let total: Option<i64> =
@@ -220,10 +294,12 @@ impl Program {
             );
         }
         // A standby gets its settings and indexes only at its promotion.
-        if !completes {
+        if request.mode == Mode::Follow {
             expected = State { keys: expected.keys, ..found.clone() };
         }
-        let proof: Option<Proof> = (!point.changes.is_empty()).then_some(Proof::Restore);
+        let has_changes =
+            Shelf::of(files, directory())?.backups.iter().all(|(_, header)| header.at != at);
+        let proof = has_changes.then_some(Proof::Restore);
         tasks::judge(&self.store, CHECK, proof, expected.difference(&found));
         Ok(())
     }
@@ -274,6 +350,7 @@ impl Program {
             result => {
                 if self.has_succeeded(UNDELETE_CHECK, result).await {
                     let found: State = self.reader.present(name).await?;
+                    self.has_undeleted = true;
                     tasks::judge(
                         &self.store,
                         UNDELETE_CHECK,

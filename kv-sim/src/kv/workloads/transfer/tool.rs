@@ -2,6 +2,7 @@
 
 use std::any::Any;
 use std::future::poll_fn;
+use std::ops::Range;
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering::Relaxed};
@@ -9,7 +10,11 @@ use std::task::Poll;
 use std::time::Duration;
 
 use kv_core::client::{Answer, Call, CallError, TxnHandle, TxnOptions};
+use kv_core::feed::Position;
+use kv_core::id::{KeyspaceId, Timestamp};
 use kv_core::keyspace::KeyspaceChange;
+use kv_core::op::{Key, Value, WriteOp};
+use kv_core::read::Inspection;
 use kv_core::time::Instant;
 use kv_core::txn::Age;
 use kv_core::values::{ErrorKind, Output};
@@ -28,6 +33,10 @@ pub(super) struct Tool {
     calls_left: Arc<AtomicI64>,
     /// A longer result is refused as too large, as if its items had megabytes.
     items_max: usize,
+    /// A key that is written just before a seal is set, as if by another client.
+    pub(super) stray: Option<Key>,
+    /// A period in which the feed of a keyspace shows nothing, because a rollback has undone it.
+    pub(super) undone: Option<(KeyspaceId, Range<Timestamp>)>,
 }
 
 impl Program {
@@ -42,6 +51,8 @@ impl Program {
             quorum: self.reader.quorum,
             calls_left: Arc::new(calls_left.into()),
             items_max: 4 + rng.index(12),
+            stray: None,
+            undone: None,
         };
         let sizes = Sizes {
             page_keys: rng.between(3, 16) as u32,
@@ -79,7 +90,7 @@ impl Tool {
 impl Store for Tool {
     type Error = CallError;
 
-    async fn call(&self, call: Call) -> Result<Answer> {
+    async fn call(&self, mut call: Call) -> Result<Answer> {
         self.calls_left.fetch_sub(1, Relaxed);
         // Holds and locks end with the tool. The router lives on, and would keep the locks for good.
         if self.is_dead() && !matches!(call, Call::ChangeKeyspace(KeyspaceChange::Release(_))) {
@@ -87,6 +98,21 @@ impl Store for Tool {
                 self.abandon(txn);
             }
             return Err(CallError::Unavailable { last: None });
+        }
+        if let (Call::ChangeKeyspace(change), Some(key)) = (&mut call, self.stray.clone())
+            && change.seal_owners().count() > 0
+        {
+            self.store
+                .call(Call::Write(WriteOp::Put { key, value: Value::string("stray") }))
+                .await?;
+        }
+        if let (Call::Inspect(_, _, inspection), Some((undone, period))) = (&mut call, &self.undone)
+            && let Inspection::ChangedKeys(keyspace, from) = &mut **inspection
+            && keyspace == undone
+            && from.key.is_empty()
+            && period.contains(&from.mark())
+        {
+            *from = Position::behind(period.end);
         }
         let answer: Answer = self.store.call_until(call, self.now() + self.time_limit).await?;
         if let Answer::Done(done) = &answer

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use kv_core::client::{Call, TxnOp};
 use kv_core::id::KeyspaceId;
+use kv_core::keyspace::KeyspaceChange;
 use kv_core::op::{Key, Value, WriteOp};
 use kv_core::txn::{Age, TxnWrite};
 use kv_core::values::{
@@ -20,6 +21,10 @@ use crate::engine::{Draw as _, Rng};
 
 impl Program {
     pub(super) async fn write(&mut self, name: &str) -> Result {
+        if name == BANK {
+            // That opens a session, which may then be older than that of the restores.
+            self.change(KeyspaceChange::Create(BANK.into(), Vec::new())).await?;
+        }
         let keyspace: KeyspaceId = self.insist(|| self.id_of(name)).await?;
         let mean: u64 = (1e9 / self.scenario.workload.rate_per_client.unwrap_or(100.0)) as u64;
         let mut pause: u64 = 0;

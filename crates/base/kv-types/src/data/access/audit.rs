@@ -157,6 +157,9 @@ fn of_schema(change: &SchemaChange, schema: &Schema, names: Names<'_>) -> String
         SchemaChange::Finish(id) => format!("finish building {}", index(id)),
         SchemaChange::Abandon(id) => format!("abandon {}", index(id)),
         SchemaChange::Drop(keyspace, name) => format!("drop {}", named(name, *keyspace)),
+        SchemaChange::BackupFeed(keyspace) => {
+            format!("enable the backup feed of keyspace {}", keyspace_name(names, *keyspace))
+        }
         SchemaChange::Feed(keyspace, None) => {
             format!("disable the change feed of keyspace {}", keyspace_name(names, *keyspace))
         }

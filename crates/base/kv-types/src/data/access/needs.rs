@@ -146,10 +146,14 @@ impl Judge<'_> {
                 if keys.is_empty() { self.admitted() } else { Ok(()) }
             }
             ClientRequest::Inspect { inspection, .. } => match &**inspection {
-                Inspection::RandomFields { key, .. } => self.key(Right::Read, key),
+                Inspection::RandomFields { key, .. } | Inspection::Patch { key, .. } => {
+                    self.key(Right::Read, key)
+                }
                 Inspection::KeyCount(_)
                 | Inspection::KeyAt(..)
                 | Inspection::StringCount(_)
+                | Inspection::ChangedKeys(..)
+                | Inspection::Heads { .. }
                 | Inspection::Elements(..) => self.range(&inspection.keys()),
             },
             ClientRequest::Run { key, .. } if self.is_of_scripts(key) => self.admitted(),
@@ -464,7 +468,7 @@ impl Judge<'_> {
             {
                 return self.admitted();
             }
-            SchemaChange::Feed(keyspace, _) => {
+            SchemaChange::Feed(keyspace, _) | SchemaChange::BackupFeed(keyspace) => {
                 let all = Key { keyspace: *keyspace, bytes: Bytes::new() };
                 let may: bool = self.access.allows(self.login, Right::Admin, &all);
                 return self.ensure(may, || "admin access to the whole keyspace".into());

@@ -17,6 +17,12 @@
 //! write before the feed, and follows the retention. The store drops the rows below it without tombstones, each replica
 //! at a time of its own; apply never reads them.
 //!
+//! # Backup feeds
+//!
+//! Continuous backup needs only the names of changed keys. In a keyspace without a feed it turns on a *backup feed*,
+//! which writes the same rows but cannot be watched, so frontends may still merge commands into one commit. A feed that
+//! users turn on later shares those rows, and has a floor of its own.
+//!
 //! **What this leaves out:** old values, and the elements of collections. Both can be read at a change's versions.
 
 mod change;
@@ -55,6 +61,9 @@ impl Default for Feed {
 impl Feed {
     /// The feed of `kv.system`, by which leases end and waiters learn of their turn.
     pub const OF_LEASES: Self = Self { retention_ms: 60_000, has_values: true };
+
+    /// The feed from which continuous backup learns the keys that have changed.
+    pub const OF_BACKUPS: Self = Self { retention_ms: 3_600_000, has_values: false };
 
     #[doc(hidden)]
     pub fn check(self, keyspace: KeyspaceId) -> Result<(), ValueError> {

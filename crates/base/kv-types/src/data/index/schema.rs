@@ -63,6 +63,8 @@ enum Item {
     Index(Index),
     /// A feed with its id and its keyspace.
     Feed(u32, KeyspaceId, Feed),
+    /// A [backup feed](crate::feed) with its id and its keyspace. Since level 4.
+    BackupFeed(u32, KeyspaceId),
 }
 
 /// All that apply derives from keys. Since level 2.
@@ -100,11 +102,17 @@ pub enum SchemaChange {
     Drop(KeyspaceId, String),
     /// Turns the feed of a keyspace on, changes its settings, or turns it off.
     Feed(KeyspaceId, Option<Feed>),
+    /// Turns on the [backup feed](crate::feed) of a keyspace, unless it has any feed. Since level 4.
+    #[doc(hidden)]
+    BackupFeed(KeyspaceId),
 }
 
 impl SchemaChange {
     /// The lowest level at which the change can be logged.
     pub(crate) fn level(&self) -> FormatLevel {
+        if let Self::BackupFeed(_) = self {
+            return FormatLevel::BACKUP_FEEDS;
+        }
         if let Self::Create { shape, .. } = self { shape.level() } else { FormatLevel::INDEXES }
     }
 
@@ -115,6 +123,8 @@ impl SchemaChange {
     pub fn check(&self) -> Result<(), ValueError> {
         if let Self::Feed(keyspace, Some(feed)) = self {
             return feed.check(*keyspace);
+        } else if let Self::BackupFeed(keyspace) = self {
+            return Feed::OF_BACKUPS.check(*keyspace);
         }
         let (Self::Create { name, .. } | Self::Drop(_, name)) = self else { return Ok(()) };
         if !is_plain_name(name) || name.starts_with('.') {
@@ -134,12 +144,26 @@ impl Schema {
             .filter_map(|item| if let Item::Index(index) = item { Some(index) } else { None })
     }
 
-    /// All feeds, each with the keyspace of its rows and that of its keys.
+    /// All feeds that can be watched, each with its own keyspace id and that of its keys.
     pub fn feeds(&self) -> impl Iterator<Item = (KeyspaceId, KeyspaceId, Feed)> {
         self.items.iter().filter_map(|item| match item {
             Item::Feed(id, keyspace, feed) => Some((KeyspaceId::of_feed(*id), *keyspace, *feed)),
-            Item::Index(_) => None,
+            Item::Index(_) | Item::BackupFeed(..) => None,
         })
+    }
+
+    /// All backup feeds, each with the keyspace of its rows and that of its keys.
+    pub(crate) fn backup_feeds(&self) -> impl Iterator<Item = (KeyspaceId, KeyspaceId)> {
+        self.items.iter().filter_map(|item| match item {
+            Item::BackupFeed(id, keyspace) => Some((KeyspaceId::of_feed(*id), *keyspace)),
+            Item::Index(_) | Item::Feed(..) => None,
+        })
+    }
+
+    /// Returns whether a keyspace has a feed, or a backup feed.
+    #[doc(hidden)]
+    pub fn records_changes(&self, keyspace: KeyspaceId) -> bool {
+        self.feed(keyspace).is_some() || self.backup_feeds().any(|(_, of)| of == keyspace)
     }
 
     /// The feed of a keyspace.
@@ -204,7 +228,16 @@ impl Schema {
 
     /// The lowest level at which this schema can be stored.
     pub(crate) fn level(&self) -> FormatLevel {
-        self.indexes().map(|index| index.shape.level()).fold(FormatLevel::INDEXES, Ord::max)
+        let indexes = self.indexes().map(|index| index.shape.level());
+        let feeds = self.backup_feeds().map(|_| FormatLevel::BACKUP_FEEDS);
+        indexes.chain(feeds).fold(FormatLevel::INDEXES, Ord::max)
+    }
+
+    /// Removes the backup feeds, which clients of protocol 11 cannot decode, and keeps the version.
+    pub(crate) fn hide_backup_feeds(self: &mut Arc<Self>) {
+        if self.backup_feeds().next().is_some() {
+            Arc::make_mut(self).items.retain(|item| !matches!(item, Item::BackupFeed(..)));
+        }
     }
 
     /// Removes the indexes that clients of protocol 10 cannot decode, and keeps the version.
@@ -219,7 +252,7 @@ impl Schema {
     pub fn without(&self, is_gone: impl Fn(KeyspaceId) -> bool) -> Option<Self> {
         let stays = |item: &&Item| match item {
             Item::Index(index) => !is_gone(index.shape.prefix.keyspace),
-            Item::Feed(_, keyspace, _) => !is_gone(*keyspace),
+            Item::Feed(_, keyspace, _) | Item::BackupFeed(_, keyspace) => !is_gone(*keyspace),
         };
         let items = self.items.iter().filter(stays);
         (items.clone().count() < self.items.len()).then(|| Self {
@@ -236,19 +269,35 @@ impl Schema {
     /// A feed keeps its id, and so its rows, until it is turned off. The number of keyspaces bounds that of feeds.
     fn set_feed(&mut self, keyspace: KeyspaceId, feed: Option<Feed>) -> Result<(), ValueError> {
         let is_it = |item: &Item| matches!(item, Item::Feed(_, of, _) if *of == keyspace);
+        planted!(
+            BackupFeedStaysHidden,
+            if feed.is_some() && self.records_changes(keyspace) {
+                return Ok(());
+            }
+        );
         match (self.items.iter_mut().find(|item| is_it(item)), feed) {
             (Some(Item::Feed(.., old)), Some(feed)) => *old = feed,
-            (_, Some(_)) if self.last_id >= ID_MAX => {
-                return Err(ErrorKind::TooMany
-                    .because("the cluster has used up its ids for indexes and feeds"));
-            }
             (_, Some(feed)) => {
-                self.last_id += 1;
-                self.items.push(Item::Feed(self.last_id, keyspace, feed));
+                let id = self.next_feed_id()?;
+                self.items.push(Item::Feed(id, keyspace, feed));
             }
-            (_, None) => self.items.retain(|item| !is_it(item)),
+            // The backup feed stays, or the next change file would have to copy the whole keyspace.
+            (Some(_), None) => self.items.retain(|item| !is_it(item)),
+            (None, None) => self
+                .items
+                .retain(|item| !matches!(item, Item::BackupFeed(_, of) if *of == keyspace)),
         }
         Ok(())
+    }
+
+    fn next_feed_id(&mut self) -> Result<u32, ValueError> {
+        if self.last_id >= ID_MAX {
+            return Err(
+                ErrorKind::TooMany.because("the cluster has used up its ids for indexes and feeds")
+            );
+        }
+        self.last_id += 1;
+        Ok(self.last_id)
     }
 
     fn add(
@@ -309,6 +358,11 @@ impl Schema {
             }
             SchemaChange::Abandon(id) => self.remove(|index| index.id == id),
             SchemaChange::Feed(keyspace, feed) => self.set_feed(keyspace, feed)?,
+            SchemaChange::BackupFeed(keyspace) if self.records_changes(keyspace) => {}
+            SchemaChange::BackupFeed(keyspace) => {
+                let id = self.next_feed_id()?;
+                self.items.push(Item::BackupFeed(id, keyspace));
+            }
             SchemaChange::Drop(keyspace, name) => {
                 self.named(keyspace, &name)?;
                 self.remove(|index| index.shape.prefix.keyspace == keyspace && index.name == name);

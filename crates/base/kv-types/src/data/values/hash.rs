@@ -53,13 +53,13 @@ impl Watch {
 }
 
 /// A field. It is stored as its expiry, or zero, and its value.
-struct Field {
-    expires: Option<u64>,
-    value: Bytes,
+pub(super) struct Field {
+    pub(super) expires: Option<u64>,
+    pub(super) value: Bytes,
 }
 
 impl Field {
-    fn decode(mut value: Bytes) -> Self {
+    pub(super) fn decode(mut value: Bytes) -> Self {
         Self { expires: take_number(&mut value).filter(|expires| *expires > 0), value }
     }
 }

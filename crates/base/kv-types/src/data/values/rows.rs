@@ -13,7 +13,7 @@ use crate::op::Key;
 /// read and written, with an allowance for each row and element; this is about 30,000 rows.
 pub const WORK_MAX: u64 = 64 * 1024 * 1024;
 /// The work of finding a row.
-const ROW_WORK: usize = 1_024;
+pub(super) const ROW_WORK: usize = 1_024;
 
 /// A source of the newest content of rows.
 pub(super) type Fetch<'a> = &'a mut dyn FnMut(&Key) -> Option<Bytes>;

@@ -39,6 +39,11 @@ impl Score {
     }
 }
 
+/// The score in an entry of the first tree.
+pub(super) fn score_in(mut value: Bytes) -> Result<Number, ValueError> {
+    Score::take(&mut value).map(Score::number)
+}
+
 /// A sorted set while an operation runs on it.
 ///
 /// - Both trees have the same members with the same scores.

@@ -146,6 +146,12 @@ impl Text {
     }
 }
 
+/// The place in its string of the chunk with this key.
+pub(super) fn offset_of(key: &[u8]) -> Result<u64, ValueError> {
+    let index = key.try_into().map_err(|_| ValueError::broken())?;
+    Ok(u64::from(Index::from_be_bytes(index)) * CHUNK_BYTES)
+}
+
 fn key_of(index: u64) -> Bytes {
     Bytes::copy_from_slice(&(index as Index).to_be_bytes())
 }

@@ -57,8 +57,8 @@ pub(super) struct Child {
     /// first child.
     least: Bytes,
     /// The number of its row; zero if it has none yet.
-    number: u64,
-    count: u64,
+    pub(super) number: u64,
+    pub(super) count: u64,
     bytes: u64,
     /// The node, once it was read. Copies of a tree share it until one of them opens it.
     node: Option<Arc<Tree>>,

@@ -784,6 +784,20 @@ declare_mutants! {
     OlderPointRestored = "older-point-restored",
     /// Retention counts and deletes manual backups.
     ManualBackupPruned = "manual-backup-pruned",
+    /// A seal stops only sessions that are newer than that of the restore.
+    OlderSessionPassesSeal = "older-session-passes-seal",
+    /// A sealed keyspace drops the writes of transactions that have already committed.
+    SealDropsCommits = "seal-drops-commits",
+    /// A patch skips a node of a collection whose number is unchanged, whatever its content.
+    NodesComparedByNumber = "nodes-compared-by-number",
+    /// A key whose TTL has changed is patched, although its copy may have expired.
+    PatchIgnoresTtl = "patch-ignores-ttl",
+    /// Watchers can read the changes that were recorded only for continuous backup.
+    BackupFeedWatched = "backup-feed-watched",
+    /// A feed that is turned on over a backup feed still serves only the backup.
+    BackupFeedStaysHidden = "backup-feed-stays-hidden",
+    /// A feed lacks the rows of all keys of a commit but the first on each shard.
+    FeedHasOneKeyPerCommit = "feed-has-one-key-per-commit",
 
     // Attachments, default TTLs, quotas and tables.
     /// An update of a string detaches it from its sticky lease.

@@ -16,6 +16,8 @@
 //! | 0xd000_0000 + id | among these, the rows of an [index](crate::index) |
 //! | 0xe000_0000 + id | and those of a [feed](crate::feed) |
 
+mod seal;
+
 use alloc::boxed::Box;
 use alloc::format;
 use alloc::string::String;
@@ -28,7 +30,7 @@ use serde::{Deserialize, Serialize};
 use crate::access::AccessChange;
 use crate::cluster::{ClusterMap, MEMBERS_MAX};
 use crate::eventual::ring::Ring;
-use crate::id::{KeyspaceId, NodeId, SessionId, ShardId, Timestamp};
+use crate::id::{KeyspaceId, NodeId, ShardId, Timestamp};
 use crate::index::SchemaChange;
 use crate::level::FormatLevel;
 use crate::op::Key;
@@ -138,8 +140,7 @@ pub enum Setting {
     Read(Option<u64>),
     /// Writes that do not know of each other are kept side by side. It is set for good at the creation.
     Siblings,
-    /// Only this client session may write, because it is restoring the keyspace. Whatever number a client sends, apply
-    /// stores that of its session. Since level 4.
+    /// Only this client may write, because it is restoring the keyspace; see [`seal`]. Since level 4.
     #[doc(hidden)]
     Sealed(Option<u64>),
 }
@@ -372,16 +373,6 @@ impl KeyspaceChange {
         }
     }
 
-    /// Makes the seals that it sets those of a session.
-    pub(crate) fn assign_seals(&mut self, session: SessionId) {
-        let (Self::Create(_, settings) | Self::Alter(_, settings)) = self else { return };
-        for setting in settings {
-            if let Setting::Sealed(Some(owner)) = setting {
-                *owner = session.opened_ts.0;
-            }
-        }
-    }
-
     /// Refuses to remove a keyspace of the system, or to let its keys expire. This is no rule of apply: old logs may
     /// hold such a change.
     #[doc(hidden)]
@@ -521,31 +512,6 @@ impl Catalog {
         } else {
             Err(ErrorKind::NoKeyspace.because("the keyspace was dropped"))
         }
-    }
-
-    /// Refuses a write to a keyspace that another session is restoring.
-    #[doc(hidden)]
-    pub fn check_unsealed(&self, id: KeyspaceId, session: SessionId) -> Result<(), ValueError> {
-        let holder: Option<&Keyspace> = if id == KeyspaceId::DEFAULT {
-            self.keyspaces.iter().rfind(|keyspace| keyspace.name == RESTORE_NAME)
-        } else {
-            self.get(id)
-        };
-        if holder
-            .and_then(|it| it.setting(Setting::Sealed))
-            .is_none_or(|owner| owner == session.opened_ts.0)
-        {
-            return Ok(());
-        }
-        Err(ErrorKind::ReadOnly.because(
-            "the keyspace is read-only, because it is being restored or belongs to a standby; finish that with \
-             'kv restore --resume' or '--promote', or cancel it with 'kv restore --abandon'",
-        ))
-    }
-
-    /// Removes the seals, which clients of earlier releases cannot decode.
-    pub(crate) fn hide_seals(&mut self) {
-        self.keyspaces.iter_mut().for_each(|keyspace| keyspace.set([Setting::Sealed(None)].into()));
     }
 
     /// The eventual keyspaces.

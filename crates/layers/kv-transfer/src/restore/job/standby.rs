@@ -1,0 +1,226 @@
+//! The steps that only a standby has: following new files, and taking over from the follower.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use kv_router::Call;
+use kv_task::{Handle, answer};
+use kv_types::id::Timestamp;
+
+use super::{Job, Source, Stage, find_point};
+use crate::Error;
+use crate::chain::{Chain, Shelf};
+use crate::continuous::{ChangeFile, Progress, RestorePoint, standby};
+use crate::file::{Files, Flaw, time};
+use crate::restore::refuse;
+
+/// How often a directory is listed for new files.
+pub const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// The time without a new file after which the source counts as silent.
+pub const SILENCE_MAX: Duration = Duration::from_secs(45);
+/// How often a standby with eventual keyspaces looks for a newer full backup.
+const EVENTUAL_INTERVAL: Duration = Duration::from_secs(60);
+
+impl<S: Handle> Job<'_, S> {
+    /// The last restore point that was reached; none during a reload.
+    pub fn position(&self) -> Option<Timestamp> {
+        self.replay.position()
+    }
+
+    /// Applies the files after the position. If one is missing or corrupt, it takes any other route to the newest
+    /// point. The call can be repeated after any error but [`Error::Fenced`].
+    pub async fn catch_up(&mut self) -> Result<(), Error<S::Error>> {
+        self.replay.check_fence().await?;
+        if !self.apply_new_files().await? {
+            let point = find_point(self.cluster, self.files, self.request).await?;
+            // The location may have been emptied, or given to another cluster.
+            if point.header.cluster != self.header().cluster
+                || self.position() > Some(point.header.at)
+            {
+                let what = "it no longer has the backups that this standby follows";
+                return Err(Flaw::of(self.request.directory(), what).into());
+            }
+            self.compare_permissions(&point.header).await?;
+            self.point = point;
+            self.advance().await?;
+        }
+        self.refresh_eventual().await
+    }
+
+    /// Returns false if it has met a gap or a corrupt file.
+    async fn apply_new_files(&mut self) -> Result<bool, Error<S::Error>> {
+        let Some(position) = self.position() else { return Ok(false) };
+        let Ok(run) =
+            ChangeFile::between(self.files, self.request.directory(), position, Timestamp::MAX)
+        else {
+            return Ok(false);
+        };
+        for file in run {
+            let buffer = standby::buffered(self.files, &file);
+            let files: &dyn Files = buffer.as_ref().map_or(self.files, |buffer| buffer);
+            if !self.apply_if_intact(files, &file).await? {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+
+    /// Half of a corrupt file would leave no snapshot to promote.
+    async fn apply_if_intact(
+        &mut self,
+        files: &dyn Files,
+        file: &ChangeFile,
+    ) -> Result<bool, Error<S::Error>> {
+        let fits = self.position().is_some_and(|at| file.fits(at)) && self.replay.may_apply(file);
+        let Some(header) = file.verify(files, self.header().cluster).ok().filter(|_| fits) else {
+            return Ok(false);
+        };
+        // The source may have restricted access since the standby began.
+        self.compare_permissions(&header).await?;
+        self.replay.apply(files, file, &|| {}).await?;
+        self.point.header = header;
+        Ok(true)
+    }
+
+    /// Brings the eventual keyspaces to the newest intact backup before the position.
+    pub(super) async fn refresh_eventual(&mut self) -> Result<(), Error<S::Error>> {
+        let Source::Directory(directory, _) = &self.request.source else { return Ok(()) };
+        let (outdated, loaded_at) = self.replay.outdated();
+        let header = &self.point.header;
+        let now = self.cluster.store.now();
+        if outdated.is_empty() || now < self.eventual_due_at || self.position() != Some(header.at) {
+            return Ok(());
+        }
+        let mut backups = Shelf::of(self.files, directory)?.backups;
+        backups.retain(|(_, other)| {
+            other.cluster == header.cluster && loaded_at < other.at && other.at <= header.at
+        });
+        let is_intact =
+            |path: &PathBuf| Chain::open(self.files, path).and_then(Chain::verify).is_ok();
+        if let Some(path) = backups.into_iter().map(|(path, _)| path).rfind(is_intact) {
+            let on_record = self.record_counter();
+            self.replay
+                .reload_eventual(Chain::open(self.files, &path)?, header, &on_record)
+                .await?;
+        }
+        // A large backup that is corrupt must not keep the follower busy.
+        let spent = self.cluster.store.now().saturating_since(now);
+        self.eventual_due_at = now + EVENTUAL_INTERVAL.max(10 * spent);
+        Ok(())
+    }
+
+    pub(super) fn warn_of_eventual(&self) {
+        let (names, loaded_at) = self.replay.outdated();
+        if names.is_empty() {
+            return;
+        }
+        let state = match loaded_at {
+            Timestamp(0) => "are incomplete, because their reload was interrupted".into(),
+            at => format!("lack the writes after their backup of {}", time(at)),
+        };
+        self.warn(&format!(
+            "eventual keyspaces {state}; if the source still runs, export and import them: {}",
+            names.join(", ")
+        ));
+    }
+
+    pub(super) async fn check_other_cluster(&self) -> Result<(), Error<S::Error>> {
+        if answer::map(self.cluster.store.call(Call::Map).await?).map.cluster
+            == self.header().cluster
+        {
+            return refuse(
+                "a cluster cannot follow its own backups".into(),
+                "Point --endpoints at the standby.",
+            );
+        }
+        Ok(())
+    }
+
+    /// Takes over from the follower, and chooses the restore point again.
+    pub(super) async fn stop_follower(
+        &mut self,
+        waits_for_source: bool,
+    ) -> Result<(), Error<S::Error>> {
+        if waits_for_source && let Source::Directory(_, None) = self.request.source {
+            self.await_last_changes().await?;
+        }
+        // Before the follower is stopped, which a refusal would leave stopped.
+        self.pass_source_time().await?;
+        let goal = self.replay.progress.goal;
+        // The follower may record progress between this run's read and its write.
+        while let Err(error) = self.replay.take_over().await {
+            let Error::Fenced = error else { return Err(error) };
+            self.replay.read_progress().await?;
+            self.replay.replace_goal(goal);
+        }
+        if let Source::Lost = self.request.source {
+            self.finish_staged_file().await?;
+        }
+        self.point = find_point(self.cluster, self.files, self.request).await?;
+        self.plan = self.request.plan(self.header())?;
+        self.outcome.permission_changes = self.compare_permissions(self.header()).await?;
+        Ok(())
+    }
+
+    async fn finish_staged_file(&mut self) -> Result<(), Error<S::Error>> {
+        if let Some((file, buffer)) = standby::staged(&self.cluster.store).await?
+            && file.to == self.replay.progress.until
+        {
+            self.apply_if_intact(&buffer, &file).await?;
+        }
+        if self.position() == Some(self.replay.progress.until) {
+            return Ok(());
+        }
+        refuse(
+            "this standby has applied only a part of its last file, and has no copy of it".into(),
+            "Name the location of the backups, or keep the inconsistent keys with 'kv restore --abandon'.",
+        )
+    }
+
+    /// Waits for a restore point that was taken after this call, without trusting any clock: a file that starts at a
+    /// point which was not listed yet was begun after that point's upload.
+    async fn await_last_changes(&self) -> Result<(), Error<S::Error>> {
+        self.begin(Stage::Waiting);
+        let store = &self.cluster.store;
+        let known = self.header().at;
+        let deadline = store.now() + SILENCE_MAX;
+        while ChangeFile::list(self.files, self.request.directory(), known)?
+            .iter()
+            .all(|file| file.from <= known)
+        {
+            if store.now() > deadline {
+                return refuse(
+                    format!(
+                        "the source has not confirmed its last changes; those after {} may be missing",
+                        time(known)
+                    ),
+                    "Check 'kv doctor' on the source and retry, or accept the loss with --source-lost.",
+                );
+            }
+            store.sleep(POLL_INTERVAL).await;
+        }
+        Ok(())
+    }
+}
+
+/// The point that a standby has reached, which needs no files.
+pub(super) async fn reached_point<S: Handle>(store: &S) -> Result<RestorePoint, Error<S::Error>> {
+    let Some((Progress { at: Some(position), .. }, _)) = Progress::read(store, None).await? else {
+        return not_a_standby();
+    };
+    let Some(header) = standby::header(store, position).await? else {
+        return refuse(
+            "this standby has not stored its users, indexes and settings, which needs release 0.5.0".into(),
+            "Name the location of the backups, or keep only the keys with 'kv restore --abandon'.",
+        );
+    };
+    Ok(RestorePoint::alone(PathBuf::new(), header))
+}
+
+pub(super) fn not_a_standby<T, E>() -> Result<T, Error<E>> {
+    refuse(
+        "this cluster is not a standby: it was promoted already, or has not loaded a full backup"
+            .into(),
+        "To make an empty cluster a standby, run 'kv restore --follow'.",
+    )
+}
