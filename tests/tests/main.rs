@@ -28,6 +28,7 @@ mod membership;
 mod newer;
 mod observed;
 mod open_files;
+mod options;
 mod prompt;
 mod protocol;
 mod recovery;

@@ -152,3 +152,20 @@ fn a_corrupt_change_file_and_a_lost_backup_are_noticed_and_repaired() {
         status["backups"]["error"].to_string().contains("share")
     });
 }
+
+#[test]
+#[ignore = "slow"]
+fn the_backups_that_follow_restores_do_not_displace_older_ones() {
+    let backups = tempfile::tempdir().unwrap();
+    let source = scheduled(backups.path(), &["--backup-keep", "1"]);
+    let all = || files(backups.path(), ".kvb");
+    let first = wait::until("there is a backup", || all().pop());
+    let mut later: Vec<PathBuf> = Vec::new();
+    for name in ["one", "two"] {
+        source.kv(&format!("restore --only default --into {name}")).arg(backups.path()).succeeds();
+        let is_new = |path: &PathBuf| *path != first && !later.contains(path);
+        later.push(wait::until("a backup follows", || all().pop().filter(is_new)));
+    }
+    wait::until("the first extra backup is pruned", || (!later[0].exists()).then_some(()));
+    assert!(first.exists());
+}

@@ -2,16 +2,20 @@
 
 mod bucket;
 mod history;
+mod patches;
+mod procedures;
 mod restores;
 mod s3_faults;
 mod standby;
 mod undelete;
 mod zones;
 
+use std::path::Path;
 use std::thread;
 use std::time::Duration;
 
 use kv_tests::cluster::Cluster;
+use kv_tests::process::Process;
 use kv_tests::wait;
 use serde_json::Value;
 
@@ -45,4 +49,13 @@ fn await_restore_point(cluster: &Cluster) -> u64 {
         it["backups"]["newest_ms"].as_u64() > Some(start_ms)
     });
     now().0
+}
+
+/// Makes a cluster a standby, and returns its follower once that has caught up.
+#[track_caller]
+fn follow(standby: &Cluster, backups: &Path) -> Process {
+    let command = standby.kv("--timeout 60 restore --follow").arg(backups).into_command();
+    let follower = Process::start_with_output(command, &standby.path("follow.log"));
+    wait::until("the standby has caught up", || follower.log().find("standby is at"));
+    follower
 }

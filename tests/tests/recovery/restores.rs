@@ -6,7 +6,7 @@ use kv_tests::cluster::Cluster;
 use kv_tests::process::Process;
 use kv_tests::wait;
 
-use super::{await_restore_point, export, script};
+use super::{await_restore_point, export, follow, script};
 use crate::http::api::Api;
 
 fn small() -> Cluster {
@@ -79,17 +79,11 @@ fn a_standby_rejects_writes_and_is_promoted_without_source_or_backups() {
         &source,
         "hash set u/1 mail a\nindex create mail --prefix u/ --field mail:text --unique\n",
     );
+    script(&source, "keyspace create carts --eventual --replicas 1\nuse carts\nput cart 1\n");
+    source.kv("sql").arg("CREATE TABLE t (id INTEGER PRIMARY KEY)").succeeds();
     await_restore_point(&source);
     let (standby, abandoned) = (small(), small());
-    let mut followers: Vec<Process> = Vec::new();
-    for cluster in [&standby, &abandoned] {
-        let follow =
-            cluster.kv(&format!("--timeout 60 restore {directory} --follow")).into_command();
-        followers.push(Process::start_with_output(follow, &cluster.path("follow.log")));
-        wait::until("the standby has caught up", || {
-            followers.last().unwrap().log().find("standby is at")
-        });
-    }
+    let mut followers = [&standby, &abandoned].map(|cluster| follow(cluster, backups.path()));
     let mut redis = standby.redis(0);
     for command in
         ["FLUSHALL", "SET stray 1", "MSET a 2 b 2", "DEL a", "EVAL return(redis.call('del','a')) 0"]
@@ -106,6 +100,27 @@ fn a_standby_rejects_writes_and_is_promoted_without_source_or_backups() {
     );
     standby.kv("put stray 1").exits(2).says("--abandon");
     standby.kv("cluster status").succeeds().says("read-only");
+    assert_eq!([redis.say("SELECT 7"), redis.say("SET stray 1")], ["OK", "READONLY"]);
+    let library = "#!lua name=stray\nredis.register_function('f', function() return 1 end)";
+    assert!(redis.ask(&["FUNCTION", "LOAD", library])[0].starts_with("READONLY"));
+    for line in [
+        "--keyspace carts put stray 1",
+        "keyspace alter db1 --default-ttl 1s",
+        "keyspace drop kv.restore",
+    ] {
+        standby.kv(line).exits(2).says("read-only");
+    }
+    standby.kv("sql").arg("DROP TABLE t").exits(2).says("read-only");
+    standby
+        .kv(&format!("restore {directory} --only default --resume"))
+        .exits(2)
+        .says("belongs to a standby");
+
+    // The eventual keyspace is newer than the first backup, so only a later one has its key.
+    source.kv("backup --full").arg(directory).succeeds();
+    await_restore_point(&source);
+    followers[0] = follow(&standby, backups.path());
+    wait::until("the standby has that key", || export(&standby, "--keyspace carts").find("cart"));
 
     abandoned.kv("restore --abandon").succeeds().says("db1, default");
     assert!(followers[1].wait().success());
@@ -127,4 +142,53 @@ fn a_standby_rejects_writes_and_is_promoted_without_source_or_backups() {
     let keyspaces: String = standby.kv("keyspace list").succeeds().says("9d").stdout;
     assert!(!keyspaces.contains("kv.restore"), "{keyspaces}");
     standby.kv("put own 1").succeeds();
+}
+
+/// Writes enough keys that a restore of them can be interrupted.
+fn fill(cluster: &Cluster) {
+    let rows: String = (0..60_000).map(|number| format!("k{number},v\n")).collect();
+    cluster.kv("import - --no-header --timeout 60").input(rows).succeeds();
+}
+
+/// Kills a restore as soon as it has written one of those keys.
+fn interrupt(target: &Cluster, mut restore: Process) {
+    let has_key = |number: u32| target.client().get(format!("k{number}")).unwrap().is_some();
+    wait::until("the first keys arrive", || (0..3).any(has_key).then_some(()));
+    restore.kill();
+}
+
+#[test]
+#[ignore = "slow"]
+fn an_interrupted_restore_that_is_resumed_with_a_newer_backup_has_only_that_one() {
+    let (source, target) = (small(), small());
+    fill(&source);
+    source.kv("sql").arg("CREATE TABLE t (id INTEGER PRIMARY KEY)").succeeds();
+    source.kv("backup b").succeeds();
+    let restore =
+        |options: &str| target.kv("restore --timeout 60").arg(source.path("b")).line(options);
+    interrupt(
+        &target,
+        Process::start_with_output(restore("").into_command(), &target.path("restore.log")),
+    );
+    target.kv("doctor").exits(1).says("read-only");
+    script(&source, "delete k0 k1 k2\nbackup b\n");
+    restore("").exits(2).says("--resume");
+    restore("--resume").succeeds();
+    assert!(export(&target, "") == export(&source, ""));
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_standby_is_promoted_although_its_follower_was_lost_in_the_middle_of_a_file() {
+    let backups = tempfile::tempdir().unwrap();
+    let options =
+        ["--backup-continuous", "--backup-to", backups.path().to_str().unwrap(), "--shards", "2"];
+    let (source, standby) = (Cluster::builder(1).options(&options).start(), small());
+    await_restore_point(&source);
+    let follower = follow(&standby, backups.path());
+    let puts: String = (0..60_000).map(|number| format!("put k{number} v\n")).collect();
+    source.kv("batch --timeout 60").input(puts).succeeds();
+    interrupt(&standby, follower);
+    standby.kv("restore --promote --source-lost --timeout 60").succeeds();
+    assert!(export(&standby, "") == export(&source, ""));
 }

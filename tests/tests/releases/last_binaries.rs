@@ -82,3 +82,50 @@ fn standby_of_the_fourth_release_follows_a_new_source() {
     standby.check_values(&[("first", None), ("second", Some("2"))]);
     assert_eq!(standby.kv("hash get hash field").succeeds().stdout, "3\n");
 }
+
+#[test]
+#[ignore = "needs the binaries of release 0.4.0"]
+fn backups_and_a_running_standby_of_the_fourth_release_last_through_the_upgrade() {
+    let old = Release::build(FOURTH);
+    let directory = tempfile::tempdir().unwrap();
+    let backups = directory.path().to_str().unwrap();
+    let options = ["--backup-to", backups, "--backup-continuous", "--shards", "4"];
+    let mut source = Cluster::builder(3).level(FOURTH.level).options(&options).prepare();
+    (0..3).for_each(|at| source.start_with(at, old.kv_node(&source.command(at))));
+    source.wait_until_ready();
+    let mut standby = start_old(&old, 1);
+    wait::until("a change file", || directory.path().join("changes").exists().then_some(()));
+    let old_kv = Run::new(old.kv()).arg("--endpoints").arg(standby.endpoints());
+    let follow = old_kv.args(["--timeout", "60", "restore", backups, "--follow"]).into_command();
+    let mut follower = Process::start_with_output(follow, &standby.path("follow.log"));
+    let write = |source: &Cluster, standby: &Cluster, key: &str| {
+        let lines = format!("list push-back log {key}\nhash set h {key} 1\nput {key} 1\n");
+        source.kv("--timeout 60").input(lines).succeeds();
+        wait::until("the standby has the key", || {
+            standby.client().get(key.to_owned()).ok().flatten()
+        });
+    };
+    for at in 0..3 {
+        write(&source, &standby, &format!("before-{at}"));
+        source.stop(at);
+        source.restart(at);
+        source.wait_until_ready();
+    }
+    standby.stop(0);
+    standby.restart(0);
+    for cluster in [&source, &standby] {
+        cluster.kv("cluster upgrade --timeout 60").succeeds();
+    }
+    // The feed of the old runner gives way to one that only the backup reads.
+    source.kv("feed off").succeeds();
+    write(&source, &standby, "upgraded");
+    assert!(
+        String::from_utf8_lossy(&standby.kv("doctor").output().stdout).contains("accepts writes")
+    );
+    standby.kv("--timeout 60 restore --promote").arg(backups).succeeds();
+    assert!(follower.wait().success(), "{}", follower.log());
+    standby.kv("--timeout 60 restore --only default --into again").arg(backups).succeeds();
+    let expected = source.kv("export -").succeeds().stdout;
+    standby.kv("export -").succeeds().prints(&expected);
+    standby.kv("export - --keyspace again").succeeds().prints(&expected);
+}

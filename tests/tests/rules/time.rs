@@ -135,6 +135,7 @@ fn an_outage_beyond_the_limit_is_reported_and_left_to_the_operator() {
     let mut cluster = Cluster::builder(1).prepare();
     start_at(&mut cluster, "-30d", |command| command);
     cluster.kv("put login 1 --ttl 1h").succeeds();
+    cluster.kv("backup chain").succeeds();
     restart_all(&mut cluster);
     assert!(lag_of_a_write(&cluster) > 29 * 86_400);
     cluster.check_values(&[("login", Some("1"))]);
@@ -144,6 +145,12 @@ fn an_outage_beyond_the_limit_is_reported_and_left_to_the_operator() {
     });
     wait::until("the log says so", || cluster.node(0).log().find("kv cluster time --step"));
     check_new_ttl_survives_a_restore(&cluster);
+    // The key is still there, so an incremental backup must bring it back like a full one.
+    cluster.kv("backup chain").succeeds().says("incremental");
+    cluster.kv("restore chain --only default --into chained").succeeds();
+    cluster.kv("--keyspace chained get login").succeeds();
+    cluster.kv("backup past --at 1d").succeeds();
+    cluster.kv("restore past --at 12h --only default --into past").succeeds();
     let yesterday = humantime::format_rfc3339(SystemTime::now() - Duration::from_secs(86_400));
     let record = format!(r#"{{"key":"login","value":"old","expires":"{yesterday}"}}"#);
     cluster.kv("import - --format jsonl").input(record).succeeds().says("expired");
@@ -240,6 +247,9 @@ fn backups_that_are_dated_in_the_future_still_age() {
     newest_ms(&cluster);
     restart_all(&mut cluster);
     assert!(u128::from(newest_ms(&cluster)) <= UNIX_EPOCH.elapsed().unwrap().as_millis());
+    for command in ["export -", "backup manual.kvb"] {
+        cluster.kv(command).succeeds().says("ahead of the clocks");
+    }
     let target = Cluster::start(1);
     target.kv("restore --at 3s").arg(backups.path()).exits(2).says("in the future");
 }
