@@ -96,6 +96,14 @@ impl At {
             );
         }
         let wall_ms = self.check(wall_now_ms)?.millis();
+        if wall_ms <= time.ahead_until_ms {
+            let text = format!(
+                "cluster time was ahead of the clocks at some time before {}, so --at may select an earlier moment \
+                 than you mean; check the result, or give a version",
+                shown(Timestamp::at_millis(time.ahead_until_ms))
+            );
+            warn(session, &text);
+        }
         Ok(Self::Time(time.of_wall_time(wall_ms)).as_of(0).min(now))
     }
 

@@ -38,8 +38,21 @@ pub(crate) fn warn_of_lag(session: &Session) -> Result<(), Failure> {
     Ok(())
 }
 
+/// Expiry times that leave the cluster are those at which it would reach them, and nothing tells which were absolute.
+pub(crate) fn warn_of_saved_expiries(session: &Session, time: &ClusterTime) {
+    warn_of_lead(session, time);
+    if let lag_ms @ 1.. = time.known_lag_ms() {
+        let text = format!(
+            "cluster time is {} behind the clocks, so an expiry that was given as a time, or before the lag, is saved \
+             up to that much later; see 'kv cluster time'",
+            period(lag_ms)
+        );
+        crate::output::warn(session, &text);
+    }
+}
+
 /// A lead cannot be corrected for: expiry times from before it are right, and nothing tells them from later ones.
-pub(crate) fn warn_of_lead(session: &Session, time: &ClusterTime) {
+fn warn_of_lead(session: &Session, time: &ClusterTime) {
     if let Some(TimeProblem::Ahead { lead_ms }) = time.health().problem() {
         let text = format!(
             "cluster time is {} ahead of the clocks, so expiry times from elsewhere pass that much early here, and \

@@ -115,7 +115,7 @@ pub(crate) fn source_time(session: &Session, at: Timestamp) -> Result<SourceTime
         return Ok(SourceTime::default());
     }
     let time = crate::time::fetch(session)?;
-    crate::time::warn_of_lead(session, &time);
+    crate::time::warn_of_saved_expiries(session, &time);
     Ok(SourceTime { at, lag_ms: time.known_lag_ms() })
 }
 

@@ -146,7 +146,7 @@ fn an_outage_beyond_the_limit_is_reported_and_left_to_the_operator() {
     wait::until("the log says so", || cluster.node(0).log().find("kv cluster time --step"));
     check_new_ttl_survives_a_restore(&cluster);
     // The key is still there, so an incremental backup must bring it back like a full one.
-    cluster.kv("backup chain").succeeds().says("incremental");
+    cluster.kv("backup chain").succeeds().says("incremental").says("that much later");
     cluster.kv("restore chain --only default --into chained").succeeds();
     cluster.kv("--keyspace chained get login").succeeds();
     cluster.kv("backup past --at 1d").succeeds();
@@ -161,6 +161,10 @@ fn an_outage_beyond_the_limit_is_reported_and_left_to_the_operator() {
     let restore = cluster.kv("restore --only default --into copy").arg(source.path("b.kvb"));
     restore.succeeds().says("expire late");
     cluster.kv("--keyspace copy count").succeeds().prints("1\n");
+    cluster.check_values(&[("login", Some("1"))]);
+
+    let whole = cluster.kv("restore --resume --overwrite").arg(source.path("b.kvb"));
+    whole.exits(2).says("shortens the TTLs");
     cluster.check_values(&[("login", Some("1"))]);
 
     cluster.kv("cluster time --step --yes").succeeds();
@@ -252,4 +256,41 @@ fn backups_that_are_dated_in_the_future_still_age() {
     }
     let target = Cluster::start(1);
     target.kv("restore --at 3s").arg(backups.path()).exits(2).says("in the future");
+}
+
+#[test]
+#[ignore = "needs faketime"]
+fn the_only_voter_does_not_step_by_its_own_wrong_clock() {
+    let mut cluster =
+        Cluster::builder(2).frontends().options(&["--replicas", "1", "--shards", "2"]).start();
+    cluster.kv("put login 1 --ttl 1d").succeeds();
+    for (at, offset) in [(0, "+3d"), (1, "+3d"), (0, "-3d"), (1, "-3d")] {
+        cluster.kill(at);
+        let command = cluster.command(at);
+        start_one(&mut cluster, at, offset, command);
+        cluster.wait_until_ready();
+        assert!(lag_of_a_write(&cluster) <= 60);
+        cluster.check_values(&[("login", Some("1"))]);
+        cluster.kill(at);
+        cluster.restart(at);
+        cluster.wait_until_ready();
+    }
+}
+
+#[test]
+#[ignore = "needs faketime"]
+fn a_time_from_when_cluster_time_was_ahead_draws_a_warning_even_after_a_step() {
+    let mut cluster = Cluster::builder(1).prepare();
+    for offset in ["-47h", "-48h", "+0"] {
+        start_at(&mut cluster, offset, |command| command);
+        cluster.kv("put key 1").succeeds();
+        cluster.kill(0);
+    }
+    cluster.restart(0);
+    assert!(
+        Printed::from(&cluster.kv("export --at 47h30m").output())
+            .all()
+            .contains("may select an earlier moment")
+    );
+    assert!(!cluster.kv("export --at 1s").succeeds().all().contains("earlier moment"));
 }

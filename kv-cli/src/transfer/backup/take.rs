@@ -105,7 +105,7 @@ fn take_into(
             &format!("the backup has all keyspaces and users, not only '{name}'; {advice}"),
         );
     }
-    crate::time::warn_of_lead(session, &crate::time::fetch(session)?);
+    crate::time::warn_of_saved_expiries(session, &crate::time::fetch(session)?);
     let at = args.at.map(|at| at.in_cluster(session)).transpose()?;
     if let Some(time) = crate::status::standby_position(session).map(crate::at::shown) {
         let lacks: &str =

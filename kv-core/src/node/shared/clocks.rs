@@ -5,8 +5,9 @@
 //!
 //! A step of cluster time cannot be undone, so it needs more than a median. The *agreed time* comes from recent
 //! readings of a majority of the meta group's voters that lie close together. It is the lowest of them, so one right
-//! clock among them keeps it from being ahead. Once found, it also moves on by the monotonic clock, and so outlasts the
-//! loss of a voter.
+//! clock among them keeps it from being ahead. The voters may be few, so they must also be a majority of all recent
+//! readings, and no clock is enough by itself in a cluster of several. Once found, the agreed time moves on by the
+//! monotonic clock, and so outlasts the loss of a voter.
 
 use alloc::vec::Vec;
 use core::time::Duration;
@@ -92,11 +93,15 @@ impl Core {
     pub(crate) fn seek_agreement(&mut self) {
         let Some(meta) = self.replicas.get(&ShardId::META) else { return };
         let clocks = self.fresh_clocks();
+        let has_peers = self.links.keys().any(|node| *node != self.config.id);
         let has_majority = |lowest: &u64| {
             let near = *lowest..=lowest.saturating_add(AGREEMENT_MS.unsigned_abs());
-            meta.group.is_quorum(|voter| {
-                clocks.iter().any(|(node, unix_ms)| *node == voter && near.contains(unix_ms))
-            })
+            let count = clocks.iter().filter(|(_, unix_ms)| near.contains(unix_ms)).count();
+            let is_confirmed = 2 * count > clocks.len() && (count > 1 || !has_peers);
+            is_confirmed
+                && meta.group.is_quorum(|voter| {
+                    clocks.iter().any(|(node, unix_ms)| *node == voter && near.contains(unix_ms))
+                })
         };
         if let Some(agreed) = clocks.iter().map(|(_, unix_ms)| *unix_ms).filter(has_majority).max()
         {
@@ -139,9 +144,17 @@ impl Core {
     /// wrong clock would see a lag, and stretch TTLs for it.
     fn break_tie(&self, own: i64) -> Option<[i64; 2]> {
         let OtherClocks { offsets, cluster, .. } = &self.other_clocks;
-        let (other, cluster): (i64, i64) = (*offsets.values().next()?, (*cluster)?);
-        let is_right =
-            other.abs_diff(own) > LAG_MS_MIN && other.abs_diff(cluster) < own.abs_diff(cluster);
+        let other: i64 =
+            *offsets.values().next().filter(|other| other.abs_diff(own) > LAG_MS_MIN)?;
+        // After a restart, the stored data tells roughly where cluster time was.
+        let stored = || {
+            let summaries = self.replicas.values().filter_map(|replica| replica.summary.as_ref());
+            let newest =
+                summaries.map(|summary| summary.newest.millis()).max().filter(|ms| *ms > 0)?;
+            Some(self.offset_of(Duration::from_millis(newest)))
+        };
+        let cluster: i64 = cluster.or_else(stored)?;
+        let is_right = other.abs_diff(cluster) < own.abs_diff(cluster);
         is_right.then_some([other; 2])
     }
 

@@ -216,5 +216,6 @@ pub(super) fn view(core: &Core, shown: Duration) -> ClusterTime {
     time.clocks = core.fresh_clocks();
     time.clocks.sort_unstable();
     time.gains = record(core).map(|record| record.gains.clone()).unwrap_or_default();
+    time.ahead_until_ms = record(core).map_or(0, |record| record.ahead_until_ms);
     time
 }

@@ -74,6 +74,8 @@ pub struct TimeRecord {
     pub lag_ms: Option<u64>,
     /// The gains in order. The first may stand for several older ones.
     pub gains: Vec<Gain>,
+    /// The last bound that was far ahead of the agreed time; zero if none was.
+    pub ahead_until_ms: u64,
 }
 
 impl TimedRaise {
@@ -106,6 +108,13 @@ impl TimeRecord {
         before: Timestamp,
     ) -> (Timestamp, Timestamp) {
         let paced = command.raise.apply(before);
+        let lead_max_ms = AHEAD_MS + LAG_WARNING.as_millis() as u64;
+        if command
+            .agreed_ms
+            .is_some_and(|agreed| paced.millis().saturating_sub(agreed) > lead_max_ms)
+        {
+            self.ahead_until_ms = paced.millis();
+        }
         let automatic_ms = self.step_target(command, before).unwrap_or(0);
         let target_ms = automatic_ms.max(command.advance_to_ms.min(UNIX_MS_MAX));
         let from_ms = before.millis();
@@ -176,6 +185,8 @@ pub struct ClusterTime {
     pub clocks: Vec<(NodeId, u64)>,
     /// The periods in which cluster time has gained.
     pub gains: Vec<Gain>,
+    /// Cluster time was ahead of the clocks at some time up to this one, so earlier wall times cannot be converted.
+    pub ahead_until_ms: u64,
 }
 
 impl ClusterTime {
@@ -392,7 +403,7 @@ mod tests {
 
     /// The start of the new interval relative to `START`, and the lag that is stored afterwards.
     fn outcome(lag_ms: Option<u64>, command: TimedRaise) -> (u64, Option<u64>) {
-        let mut record = TimeRecord { lag_ms, gains: Vec::new() };
+        let mut record = TimeRecord { lag_ms, ..TimeRecord::default() };
         let (start, bound) = record.apply(&command, Timestamp::at_millis(START));
         assert!(bound > start);
         (start.millis() - START, record.lag_ms)
@@ -414,7 +425,7 @@ mod tests {
 
     #[test]
     fn two_leaders_that_propose_the_same_step_skip_the_outage_once() {
-        let mut record = TimeRecord { lag_ms: Some(0), gains: Vec::new() };
+        let mut record = TimeRecord { lag_ms: Some(0), ..TimeRecord::default() };
         let command = after_restart(Some(START + HOUR));
         let (_, first) = record.apply(&command, Timestamp::at_millis(START));
         let (start, second) = record.apply(&command, first);
@@ -459,7 +470,7 @@ mod tests {
     fn a_time_in_a_second_outage_maps_to_the_last_commit_before_it() {
         // The second outage is skipped if it is within the limit, and adds to the lag otherwise.
         for outage_ms in [10 * HOUR, 100 * HOUR] {
-            let mut record = TimeRecord { lag_ms: Some(0), gains: Vec::new() };
+            let mut record = TimeRecord { lag_ms: Some(0), ..TimeRecord::default() };
             let mut bound = Timestamp::at_millis(START);
             let mut run_a_minute = |wall_ms: u64| {
                 for passed_ms in (0..60_000).step_by(2_000) {

@@ -16,8 +16,9 @@ use std::time::Duration;
 use kv_router::Call;
 use kv_task::{Handle, StoreError as _, answer, catalog};
 use kv_types::access::AccessChange;
+use kv_types::cluster_time::period;
 use kv_types::id::Timestamp;
-use kv_types::keyspace::KeyspaceChange;
+use kv_types::keyspace::{DEFAULT_NAME, KeyspaceChange, RESTORE_NAME};
 use kv_types::time::Instant;
 use kv_types::values::ErrorKind;
 use kv_types::{lease, planted, revision};
@@ -391,10 +392,41 @@ impl<'a, S: Handle> Job<'a, S> {
         }
     }
 
+    /// Refuses to close a lag under keys that are not part of the restore, because that shortens their TTLs.
+    async fn check_step(&self) -> Result<(), Error<S::Error>> {
+        let store = &self.cluster.store;
+        if self.request.selection().is_some() || !self.is_admin {
+            return Ok(());
+        }
+        let time = catalog::time(store).await?;
+        if time.known_lag_ms() == 0 || time.step_max_ms.is_none() {
+            return Ok(());
+        }
+        let is_restored = |name: &str| {
+            self.request.existing != Existing::Overwrite
+                && self.plan.spaces.values().any(|space| space.name == name)
+        };
+        let catalog = catalog::keyspaces(store).await?.catalog;
+        let strict = catalog.keyspaces.iter().filter(|it| !it.is_system() && !it.id.is_eventual());
+        let mut names = strict.map(|keyspace| keyspace.name.as_str()).chain([DEFAULT_NAME]);
+        let Some(name) = names.find(|name| *name != RESTORE_NAME && !is_restored(name)) else {
+            return Ok(());
+        };
+        refuse(
+            format!(
+                "cluster time is {} behind the clocks, and this restore would step it, which shortens the TTLs in \
+                 keyspace '{name}'",
+                period(time.known_lag_ms())
+            ),
+            "Run 'kv cluster time --step' first, or restore single keyspaces with --only.",
+        )
+    }
+
     /// Makes new versions and fencing tokens higher than those of the source, if this cluster is to replace it.
     async fn pass_source_time(&self) -> Result<(), Error<S::Error>> {
         let store = &self.cluster.store;
         let source = self.header().at;
+        self.check_step().await?;
         // One keyspace goes into a cluster that is in use, whose own TTLs a step would shorten.
         if self.request.selection().is_none()
             && advance_time(store, source, self.request.forces_time).await?
