@@ -92,8 +92,15 @@ impl<'a> Survey<'a> {
     pub(super) fn replay(&self) -> impl FnMut(&Event) -> Status {
         let (mut statuses, mut current) = (self.statuses.iter(), Status::Live);
         move |event| {
-            if matches!(event, Event::Key { .. }) {
-                current = statuses.next().copied().unwrap_or(Status::Live);
+            match event {
+                Event::Key { .. } => current = statuses.next().copied().unwrap_or(Status::Live),
+                // A cluster whose time lags would not notice that itself.
+                Event::Item(Item::Field { expires: Some(end), .. })
+                    if moment::millis(*end) <= self.now =>
+                {
+                    return Status::Expired;
+                }
+                _ => {}
             }
             current
         }

@@ -93,7 +93,6 @@ impl Table {
         let needed = &columns.names()[..2];
         let mut above: Vec<String> = Vec::new();
         for title_count in 0..=TITLES_MAX {
-            let last_line = lines.number;
             let Some(line) = lines.next_filled()? else { break };
             for delimiter in DELIMITERS {
                 let is_padded = line.split(delimiter).skip(1).all(|name| name.starts_with(' '));
@@ -102,11 +101,10 @@ impl Table {
                 let has =
                     |name: &&str| header.iter().any(|it| it.trim().eq_ignore_ascii_case(name));
                 if needed.iter().all(has) {
-                    let is_adjacent = lines.number == last_line + 1;
-                    if matches!(columns, Columns::Own) && dialect.has_rows(&above, is_adjacent) {
+                    if matches!(columns, Columns::Own) && dialect.has_rows(&above) {
                         return Err(format!(
-                            "line {} could be the header, but the lines above it look like rows; load all rows \
-                             with --table NAME, or skip those lines with --key key --value value",
+                            "line {} could be the header, but the lines above it look like rows; move it to the \
+                                 top, or skip those lines with --key key --value value",
                             lines.number
                         ));
                     }
@@ -147,7 +145,7 @@ impl Table {
     ) -> Result<Option<Cells>, String> {
         let row = self.dialect.split(line, || lines.next())?;
         let Some(last) = row.iter().rposition(|cell| !cell.is_empty()) else { return Ok(None) };
-        if row == self.header {
+        if row.len() == self.header.len() && self.header.iter().all(|name| row.contains(name)) {
             return Err("the header appears a second time; remove it".into());
         }
         if last >= self.places.len() || row.len() < self.places.len() {
@@ -199,15 +197,19 @@ impl Dialect {
     }
 
     /// Returns whether the lines above a header may be data rather than titles.
-    fn has_rows(self, lines: &[String], is_adjacent: bool) -> bool {
-        let is_row = |line: &&String| {
-            let cells = self.split(line.to_string(), || Ok(None)).unwrap_or_default();
-            // In a title, a space follows the comma.
-            let filled = cells.iter().filter(|cell| !cell.is_empty() && !cell.starts_with(' '));
-            !line.starts_with("# ") && filled.count() > 1
+    fn has_rows(self, lines: &[String]) -> bool {
+        // In a title, a space follows the comma. A spreadsheet pads one with empty cells.
+        let count_of = |is_row: fn(&String) -> bool| {
+            let has_row = |line: &&String| {
+                let rows = DELIMITERS.map(|delimiter| {
+                    Self { delimiter, ..self }.split(line.to_string(), || Ok(None))
+                });
+                rows.iter().flatten().any(|cells| cells.iter().skip(1).any(is_row))
+            };
+            lines.iter().filter(|line| !line.starts_with("# ")).filter(has_row).count()
         };
-        lines.iter().filter(is_row).count() > TITLE_ROWS_MAX
-            || (is_adjacent && lines.last().is_some_and(|line| is_row(&line)))
+        count_of(|cell| !cell.is_empty() && !cell.starts_with(' ')) > 0
+            || count_of(|_| true) > TITLE_ROWS_MAX
     }
 
     /// Like [`Self::split`], but `convert` gets each cell and whether it was quoted.

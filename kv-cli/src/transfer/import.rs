@@ -1,5 +1,6 @@
 //! `kv import`: the passes over a file.
 
+use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::fs::File;
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
@@ -10,7 +11,7 @@ use std::os::unix::fs::FileExt as _;
 use std::time::SystemTime;
 
 use kv_client::indexes::{Definition, Source as IndexSource};
-use kv_client::{Key, Setting};
+use kv_client::{Bytes, Key, Setting};
 use kv_transfer::record::Record;
 use kv_transfer::{Existing, ImportOptions, Kinds, moment, rdb};
 use kv_types::values::Kind;
@@ -28,6 +29,9 @@ use crate::output::counted;
 use crate::preflight::{Permissions, supports_data_types};
 use crate::session::Session;
 use crate::{input, probe, progress, temporary};
+
+/// The memory for the keys of expired records: enough for about a million.
+const EXPIRED_KEY_BYTES_MAX: usize = 64 * 1024 * 1024;
 
 /// A file that can be read several times.
 struct Source<'a> {
@@ -144,11 +148,48 @@ impl<'a> Source<'a> {
             bar.inc(1);
         }
         drop(bar);
-        let Some(table) = &self.table else { return Ok(survey) };
+        let Some(table) = &self.table else {
+            if survey.expired_count > 0 {
+                self.check_not_superseded()?;
+            }
+            return Ok(survey);
+        };
         match keys.conflict(table, is_online.then_some(session))? {
             Some(what) => Err(mistake(self.args, what)),
             None => Ok(survey),
         }
+    }
+
+    /// Rejects a file in which an expired string replaces a live record. Skipping it would bring the old value back,
+    /// and writing it would delete a key that the cluster may have had before.
+    fn check_not_superseded(&self) -> Result<(), Failure> {
+        // The line of each such key's last record, if that has expired.
+        let mut expired: BTreeMap<Bytes, u64> = BTreeMap::new();
+        let mut bytes = 0;
+        for row in self.rows()? {
+            let (line, records) = row?;
+            for record in records.into_iter().filter(|record| record.item.kind() == Kind::String) {
+                if self.is_live(&record) {
+                    expired.remove(&record.key);
+                } else if bytes < EXPIRED_KEY_BYTES_MAX {
+                    bytes += record.key.len() + size_of::<(Bytes, u64)>();
+                    expired.insert(Bytes::copy_from_slice(&record.key), line);
+                }
+            }
+        }
+        for row in self.rows()? {
+            let (line, records) = row?;
+            let mut live = records.iter().filter(|record| self.is_live(record));
+            if let Some(later) =
+                live.find_map(|record| expired.get(&record.key).filter(|later| line < **later))
+            {
+                let what = format!(
+                    "line {later} replaces the key of line {line}, but has expired; remove one of them"
+                );
+                return Err(mistake(self.args, what));
+            }
+        }
+        Ok(())
     }
 
     /// Rejects a file whose own lines violate a unique index, and returns whether one covers any of its keys.
