@@ -31,13 +31,14 @@ mod net;
 mod observe;
 mod runtime;
 mod salvage;
+mod secrets;
 mod security;
 
 fn main() -> std::process::ExitCode {
     let result = commands::carry_out();
     observe::logging::finish();
     result.unwrap_or_else(|error| {
-        eprintln!("kv-node: {}", error.words());
+        eprintln!("kv-node: {}", secrets::hidden(&error.words()));
         error.exit_code().into()
     })
 }

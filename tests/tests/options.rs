@@ -4,8 +4,9 @@
 
 use std::collections::BTreeSet;
 
+use kv_tests::build;
 use kv_tests::cluster::Cluster;
-use kv_tests::run::Printed;
+use kv_tests::run::{Printed, Run};
 
 const REFERENCE: &str = include_str!("../../docs/reference/cli.md");
 
@@ -92,4 +93,20 @@ fn no_command_silently_ignores_the_keyspace_or_a_fencing_token() {
         }
     }
     assert!(ignored.is_empty(), "{}", ignored.join("\n"));
+}
+
+#[test]
+fn the_server_does_not_echo_the_credentials_in_a_mistyped_destination() {
+    let directory = tempfile::tempdir().unwrap();
+    for words in [
+        "--backup-to s3:/key:hunter2@bucket/p",
+        "--backup-to u:hunter2@127.0.0.1:/dir",
+        "s3://key:hunter2@bucket",
+    ] {
+        let start = Run::new(build::kv_node())
+            .line("start --data-dir data --listen 127.0.0.1:0")
+            .line(words);
+        let printed = start.current_dir(&directory).exits(2).all();
+        assert!(printed.contains("***@") && !printed.contains("hunter2"), "{printed}");
+    }
 }

@@ -75,7 +75,7 @@ impl Layers {
         }
         let matches: ArgMatches =
             root.clone().try_get_matches_from(words).unwrap_or_else(|error| {
-                _ = error.print();
+                crate::secrets::print(&error);
                 let named = sources.iter().filter(|(name, _)| {
                     error.use_stderr() && error.to_string().contains(&format!("--{name}"))
                 });
