@@ -22,11 +22,11 @@ const STANDBY_AGE_MAX: Duration = Duration::from_secs(60);
 pub(crate) fn doctor(session: &Session, out: &mut dyn Write) -> Result<ExitCode, Failure> {
     let all = session.client.overview()?;
     let has_quorum: bool = all.shards.iter().all(|shard| shard.margin.is_some());
-    let standby_age: Option<Duration> = has_quorum
-        .then(|| crate::status::standby_position(session))
-        .flatten()
-        .map(|at| (UNIX_EPOCH + Duration::from_millis(at.millis())).elapsed().unwrap_or_default());
-    let is_behind: bool = standby_age > Some(STANDBY_AGE_MAX);
+    let standby_at = has_quorum.then(|| crate::status::standby_position(session)).flatten();
+    let elapsed = standby_at.map(|at| (UNIX_EPOCH + Duration::from_millis(at.millis())).elapsed());
+    let is_in_future = matches!(&elapsed, Some(Err(lead)) if lead.duration() > STANDBY_AGE_MAX);
+    let standby_age: Option<Duration> = elapsed.map(Result::unwrap_or_default);
+    let is_behind: bool = is_in_future || standby_age > Some(STANDBY_AGE_MAX);
     let sealed: Vec<String> =
         if has_quorum { crate::status::sealed_keyspaces(session) } else { Vec::new() };
     // For a standby that is normal.
@@ -44,7 +44,10 @@ pub(crate) fn doctor(session: &Session, out: &mut dyn Write) -> Result<ExitCode,
         writeln!(out, "{answer}")?;
     } else {
         all.findings.iter().try_for_each(|finding| parts::finding(finding, out))?;
-        if let Some(age) = standby_age.map(|age| time(age.as_micros() as u64)) {
+        if is_in_future {
+            let text = "the data is dated in the future, so its age is unknown; check 'kv cluster time' on the source";
+            writeln!(out, "{:9} standby: {text}", style("warning").yellow())?;
+        } else if let Some(age) = standby_age.map(|age| time(age.as_micros() as u64)) {
             let (word, advice) = match is_behind {
                 true => (
                     style("warning").yellow(),

@@ -4,6 +4,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use kv_tests::cluster::Cluster;
+use kv_tests::run::Printed;
 use kv_tests::wait;
 
 use super::{await_restore_point, await_status, export, script};
@@ -168,4 +169,46 @@ fn the_backups_that_follow_restores_do_not_displace_older_ones() {
     }
     wait::until("the first extra backup is pruned", || (!later[0].exists()).then_some(()));
     assert!(first.exists());
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_clone_that_writes_to_the_same_destination_is_reported_and_never_mixed_in() {
+    let backups = tempfile::tempdir().unwrap();
+    let mut source = scheduled(backups.path(), &["--backup-continuous"]);
+    script(&source, "put order 1\n");
+    await_restore_point(&source);
+    source.stop(0);
+    let options = ["--backup-continuous", "--backup-to", backups.path().to_str().unwrap()];
+    let mut clone = Cluster::builder(1).options(&options).prepare();
+    let [from, to] = [&source, &clone].map(|cluster| cluster.data_dir(0).display().to_string());
+    source.shell(&format!("rm -rf {to}; cp -a {from} {to}; rm {to}/RUNS")).succeeds();
+    source.restart(0);
+    clone.restart(0);
+    script(&source, "put real 1\n");
+    script(&clone, "delete order\nput staging 1\n");
+
+    let rejects = |text: &str| {
+        let output = source.kv("backup verify").arg(backups.path()).output();
+        Printed::from(&output).all().contains(text).then_some(())
+    };
+    wait::until("verify reports it", || rejects("two copies of one cluster"));
+    wait::until("the source reports it", || source.node(0).log().find("two copies of one cluster"));
+    Cluster::start(1).kv("restore").arg(backups.path()).exits(2).says("two copies of one cluster");
+    let count = files(backups.path(), ".kvb").len();
+    clone.kill(0);
+    wait::until("there is a new backup", || files(backups.path(), ".kvb").into_iter().nth(count));
+    assert_eq!(restored(backups.path()), export(&source, ""));
+}
+
+#[test]
+fn a_stray_backup_of_another_cluster_does_not_block_restores() {
+    let (other, backups) = (Cluster::start(1), tempfile::tempdir().unwrap());
+    let _source = scheduled(backups.path(), &[]);
+    wait::until("there is a backup", || files(backups.path(), ".kvb").pop());
+    other.kv("put other 1").succeeds();
+    other.kv("backup").arg(backups.path().join("stray.kvb")).succeeds();
+    assert_eq!(restored(backups.path()), "");
+    let restore = other.kv("restore --only default --into kv.restore").arg(backups.path());
+    restore.exits(2).says("internal keyspace");
 }

@@ -107,6 +107,7 @@ fn a_standby_rejects_writes_and_is_promoted_without_source_or_backups() {
         "--keyspace carts put stray 1",
         "keyspace alter db1 --default-ttl 1s",
         "keyspace drop kv.restore",
+        "keyspace create late --eventual --replicas 1",
     ] {
         standby.kv(line).exits(2).says("read-only");
     }
@@ -115,6 +116,7 @@ fn a_standby_rejects_writes_and_is_promoted_without_source_or_backups() {
         .kv(&format!("restore {directory} --only default --resume"))
         .exits(2)
         .says("belongs to a standby");
+    standby.kv(&format!("restore {directory} --resume")).exits(2).says("it is a standby");
 
     // The eventual keyspace is newer than the first backup, so only a later one has its key.
     source.kv("backup --full").arg(directory).succeeds();
@@ -173,6 +175,7 @@ fn an_interrupted_restore_that_is_resumed_with_a_newer_backup_has_only_that_one(
     target.kv("doctor").exits(1).says("read-only");
     script(&source, "delete k0 k1 k2\nbackup b\n");
     restore("").exits(2).says("--resume");
+    target.kv("backup partial.kvb").succeeds().says("only a part of default");
     restore("--resume").succeeds();
     assert!(export(&target, "") == export(&source, ""));
 }

@@ -41,6 +41,10 @@ impl Shelf {
                 }
             }
         }
+        // A stray backup of another cluster must not block a schedule and its restores.
+        let owners: Vec<_> =
+            shelf.backups.iter().filter(|it| is_scheduled(it)).map(|it| it.1.cluster).collect();
+        shelf.backups.retain(|(_, header)| owners.is_empty() || owners.contains(&header.cluster));
         shelf.backups.sort_by_key(|(path, header)| (header.at, path.clone()));
         Ok(shelf)
     }

@@ -114,6 +114,12 @@ fn take_into(
             session,
             &format!("this cluster is a standby with the data as of {time}, {lacks}"),
         );
+    } else if let names @ [_, ..] = &crate::status::sealed_keyspaces(session)[..] {
+        let text = format!(
+            "a restore is unfinished, so the backup has only a part of {}",
+            names.join(", ")
+        );
+        crate::output::warn(session, &text);
     }
     let (mut backup, unheld) = session.client.wait(Backup::begin_at(&cluster, id, at))?;
     if let Some(error) = unheld {

@@ -30,11 +30,13 @@ use kv_types::id::{ClusterId, KeyspaceId, Timestamp};
 use kv_types::op::Key;
 use kv_types::planted;
 use kv_types::values::{Expiry, HashOp, Op, Patch};
+pub(crate) use progress::is_loading;
 pub(crate) use progress::{PROGRESS_PREFIX, Progress};
 pub use progress::{abandon, standby_position};
 pub(crate) use replay::Protection;
 pub use replay::{Replay, Selection};
 pub use route::{Archive, RestorePoint};
+pub(crate) use route::{check_one_writer, shortly_before};
 
 use crate::chain::Shelf;
 use crate::file::{Entry, Files, Flaw, Header, Reader, SchemaItem, time};

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use kv_router::Call;
 use kv_task::{Handle, answer, catalog};
 use kv_types::id::{ClusterId, KeyspaceId, Timestamp};
-use kv_types::keyspace::{Catalog, SYSTEM_NAMES};
+use kv_types::keyspace::{Catalog, DEFAULT_NAME, SYSTEM_NAMES};
 use kv_types::op::{Key, KeyRange, Value, WriteOp};
 use kv_types::values::ErrorKind;
 use kv_types::{codec, lease};
@@ -82,6 +82,16 @@ impl Progress {
 pub async fn standby_position<S: Handle>(store: &S) -> Option<Timestamp> {
     let (progress, _) = Progress::read(store, None).await.ok()??;
     progress.at
+}
+
+/// Returns whether a restore of all keyspaces has loaded only a part of its backup. A backup of that would pass for a
+/// complete one.
+pub(crate) async fn is_loading<S: Handle>(store: &S) -> Result<bool, S::Error> {
+    let catalog = catalog::keyspaces(store).await?.catalog;
+    if !seal::is_closed(&catalog, DEFAULT_NAME) {
+        return Ok(false);
+    }
+    Ok(Progress::read(store, None).await?.is_none_or(|(progress, _)| progress.at.is_none()))
 }
 
 /// Cancels all restores and standbys of a cluster, and returns the keyspaces that they had closed to clients. Their

@@ -17,7 +17,9 @@ use kv_types::{codec, lease};
 
 use super::loader::Loader;
 use super::progress::{Progress, progress_key};
-use super::{Archive, ChangeFile, RestorePoint, Step, patches, standby};
+use super::{
+    Archive, ChangeFile, RestorePoint, Step, check_one_writer, patches, shortly_before, standby,
+};
 use crate::chain::Chain;
 use crate::cluster::Cluster;
 use crate::file::{Files, Flaw, Header, Space, time};
@@ -216,9 +218,17 @@ impl<'a, S: Handle> Replay<'a, S> {
         directory: &Path,
         [from, to]: [Timestamp; 2],
     ) -> Result<Option<Vec<ChangeFile>>, Flaw> {
-        let mut listed: Vec<ChangeFile> =
-            if from == to { Vec::new() } else { ChangeFile::list(files, directory, from)? };
-        listed.retain(|file| file.to <= to && self.may_apply(file));
+        if from == to {
+            return Ok(Some(Vec::new()));
+        }
+        // A standby may have applied files of a second writer before there were enough of them to show it.
+
+        let mut listed: Vec<ChangeFile> = ChangeFile::list(files, directory, shortly_before(from))?;
+        listed.retain(|file| file.to <= to);
+        if check_one_writer(directory, &listed).is_err() {
+            return Ok(None);
+        }
+        listed.retain(|file| from < file.to && self.may_apply(file));
         loop {
             let run: Vec<ChangeFile> = ChangeFile::reachable(&listed, from);
             if run.last().map_or(from, |last| last.to) != to {

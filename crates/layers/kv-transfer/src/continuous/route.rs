@@ -13,6 +13,10 @@ use super::{ChangeFile, ChangeReader, Step};
 use crate::chain::{Chain, Shelf};
 use crate::file::{Files, Flaw, Header, time};
 
+/// So many files in a row that each begin inside the previous one show two writers. A change of the runner leaves one
+/// or two.
+const INTERLEAVED_FILES: usize = 6;
+
 /// A moment that can be restored.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
@@ -113,6 +117,10 @@ impl Archive {
             let (place, changes) = self.route(goal).map_err(|furthest| self.explain(furthest))?;
             let (base, mut header): (PathBuf, Header) = self.shelf.backups[place].clone();
             self.shelf.check_one_cluster(until)?;
+            // Both writers take full backups, so the newest one may be too recent to show them.
+            let start = header.at.min(shortly_before(goal));
+            let used = self.changes.iter().filter(|file| start < file.to && file.to <= goal);
+            check_one_writer(&self.directory, &used.cloned().collect::<Vec<ChangeFile>>())?;
             if let Some(last) = changes.last() {
                 match last.open(files, header.cluster) {
                     Ok(reader) => header = reader.header,
@@ -186,6 +194,30 @@ impl Archive {
             (None, end) => missing_after(&self.directory, end.unwrap_or_default()),
         }
     }
+}
+
+/// A moment that is long enough before another for the files between them to show a second writer.
+pub(crate) fn shortly_before(at: Timestamp) -> Timestamp {
+    Timestamp::at_millis(at.millis().saturating_sub(40_000))
+}
+
+/// Fails if two clusters have written these files at the same time, as after cloning the disks of a running one. They
+/// have the same id, and nothing tells which files belong to which.
+pub(crate) fn check_one_writer(directory: &Path, changes: &[ChangeFile]) -> Result<(), Flaw> {
+    let overlaps = |one: &ChangeFile, next: &ChangeFile| {
+        one.from < next.from && next.from < one.to && one.to < next.to
+    };
+    let Some([first, ..]) = changes.chunk_by(overlaps).find(|run| run.len() >= INTERLEAVED_FILES)
+    else {
+        return Ok(());
+    };
+    let what = format!(
+        "two copies of one cluster have written change files here since {}; stop one of them, or give it another \
+         --backup-to. Until the other has recovered, the last safe restore point is --at {}",
+        time(first.from),
+        first.from.0
+    );
+    Err(Flaw::of(directory, what))
 }
 
 pub(super) fn missing_after(directory: &Path, end: Timestamp) -> Flaw {

@@ -18,7 +18,7 @@ use kv_types::access::AccessChange;
 use kv_types::feed::Feed;
 use kv_types::id::{KeyspaceId, Timestamp};
 use kv_types::index::{Build, Shape};
-use kv_types::keyspace::{Catalog, DEFAULT_NAME, KeyspaceChange};
+use kv_types::keyspace::{Catalog, DEFAULT_NAME, KeyspaceChange, RESTORE_NAME, SYSTEM_NAMES};
 use kv_types::level::Level;
 use kv_types::op::{Key, KeyRange, Value, WriteOp};
 use kv_types::{lease, planted, revision};
@@ -53,6 +53,13 @@ impl Plan {
         only: Option<&str>,
         into: Option<&str>,
     ) -> Result<Self, Error<E>> {
+        let is_internal = |name: &&str| *name == RESTORE_NAME || SYSTEM_NAMES.contains(name);
+        if let Some(name) = into.filter(is_internal).filter(|name| only != Some(name)) {
+            return refuse(
+                format!("'{name}' is an internal keyspace"),
+                "Choose another name for --into.",
+            );
+        }
         let chosen = header.keyspaces.iter().filter(|it| only.is_none_or(|name| it.name == name));
         let renamed = |it: &Space| Space { name: into.unwrap_or(&it.name).into(), ..it.clone() };
         let spaces: BTreeMap<KeyspaceId, Space> =

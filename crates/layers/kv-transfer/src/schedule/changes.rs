@@ -10,7 +10,7 @@ use super::record::{Record, Series};
 use super::{Job, RETRY_MAX, Scheduler};
 use crate::Error;
 use crate::cluster::has_level;
-use crate::continuous::{Basis, ChangeFile, capture, enable_feeds};
+use crate::continuous::{Basis, ChangeFile, capture, enable_feeds, is_loading};
 use crate::file::{Entry, Flaw, Header, Tally, Upload, Writer};
 use crate::leased::Omitted;
 use crate::take::describe;
@@ -90,6 +90,9 @@ impl<S: Handle> Scheduler<S> {
         &self,
         previous: Option<Position>,
     ) -> Result<Option<Position>, Error<S::Error>> {
+        if is_loading(&self.cluster.store).await? {
+            return Ok(previous);
+        }
         if let Some(previous) = previous {
             return self.save_changes_since(&previous).await.map(Some);
         }

@@ -12,7 +12,9 @@ use super::record::{Record, Series};
 use super::{Job, RETRY_MAX, Scheduler, TICK, retention};
 use crate::Error;
 use crate::chain::{Chain, SCHEDULED, Shelf, is_scheduled};
-use crate::continuous::{Archive, ChangeFile, enable_feeds};
+use crate::continuous::{
+    Archive, ChangeFile, check_one_writer, enable_feeds, is_loading, shortly_before,
+};
 use crate::file::{Files, Flaw, Header, Upload, time};
 use crate::take::Backup;
 
@@ -73,6 +75,9 @@ impl<S: Handle> Scheduler<S> {
             return Ok(next.saturating_since(store.now()).min(REQUEST_INTERVAL));
         }
         audit.passed = None;
+        if is_loading(store).await? {
+            return Ok(REQUEST_INTERVAL);
+        }
         let (id, shelf) = self.shelf().await?;
         let last: Timestamp = shelf.backups.last().map(|(_, header)| header.at).unwrap_or_default();
         let is_lost: bool = self.check_for_loss(audit, &record, &shelf);
@@ -104,6 +109,12 @@ impl<S: Handle> Scheduler<S> {
         }
         self.check_time_is_after(last).await?;
         if self.schedule.continuous.is_some() {
+            // A new backup helps only once a second writer has stopped.
+            let (directory, now) = (&self.schedule.directory, catalog::timestamp(store).await?);
+            check_one_writer(
+                directory,
+                &ChangeFile::list(&*self.storage, directory, shortly_before(now))?,
+            )?;
             enable_feeds(store).await?;
         }
         self.take_full(id, record).await?;
@@ -151,6 +162,10 @@ impl<S: Handle> Scheduler<S> {
         let mut archive: Archive =
             Archive::after(&*self.storage, &self.schedule.directory, shelf, header.at)?;
         let goal: Timestamp = archive.last_point(Timestamp::MAX).unwrap_or(header.at);
+        if check_one_writer(&self.schedule.directory, &archive.changes).is_err() {
+            self.state().blocked_after_ms = Some(header.at.millis());
+            return Ok(None);
+        }
         let page_count: usize = 1 + archive.changes.len() / PAGE_FILES;
         archive.avoided = std::mem::take(&mut audit.corrupt);
         let mut avoid = |path: &Path, flaw: Flaw| {

@@ -6,11 +6,13 @@
 //! The seal of `default` is held by [`RESTORE_NAME`]. It also covers what a restore of a whole cluster may still need:
 //! keyspaces that are created meanwhile, as by Redis `SELECT`, and the Redis functions.
 
-use super::{Catalog, DEFAULT_NAME, EVENTUAL, Keyspace, KeyspaceChange, RESTORE_NAME, Setting};
+use super::{
+    Catalog, DEFAULT_NAME, EVENTUAL, Keyspace, KeyspaceChange, RESTORE_NAME, SYSTEM_NAMES, Setting,
+};
 use crate::id::{KeyspaceId, SessionId};
-use crate::lease;
 use crate::op::Key;
 use crate::values::{ErrorKind, ValueError};
+use crate::{lease, revision};
 
 impl KeyspaceChange {
     /// The owners of the seals that it sets.
@@ -67,6 +69,11 @@ impl Catalog {
             if !is_eventual {
                 change.seal_owners().for_each(|owner| *owner = session.opened_ts.0);
             }
+        } else if existing.is_none() && !is_made_by_frontends(name, settings) {
+            // The restore may need that name for another kind of keyspace.
+            if matches!(change, Create(..)) {
+                check_owner(self.seal_of_default(), session.opened_ts.0)?;
+            }
         } else if existing.is_some_and(Keyspace::is_sealed) && !matches!(change, Create(..)) {
             let own = existing.and_then(|keyspace| keyspace.setting(Setting::Sealed));
             if own != Some(session.opened_ts.0) {
@@ -117,6 +124,14 @@ impl Catalog {
             && matches!(&key.bytes[..], b"libraries" | b"functions");
         self.seal_of_default().filter(|_| is_function)
     }
+}
+
+/// Clients that only read cause these keyspaces to be created.
+fn is_made_by_frontends(name: &str, settings: &[Setting]) -> bool {
+    let is_database = name.strip_prefix("db").is_some_and(|number| number.parse::<u8>().is_ok());
+    (is_database && settings.is_empty())
+        || name == revision::KEYSPACE
+        || SYSTEM_NAMES.contains(&name)
 }
 
 fn check_owner(owner: Option<u64>, writer: u64) -> Result<(), ValueError> {

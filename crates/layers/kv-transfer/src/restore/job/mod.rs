@@ -241,7 +241,19 @@ impl<'a, S: Handle> Job<'a, S> {
         let Self { cluster, files, request, .. } = *self;
         let at = self.header().at;
         let is_chosen = matches!(request.source, Source::Directory(_, Some(_)));
+        let is_standby = match self.replay.position().filter(|_| request.selection().is_none()) {
+            Some(position) => {
+                crate::continuous::standby::header(&cluster.store, position).await?.is_some()
+            }
+            None => false,
+        };
         match request.mode {
+            // It would end the standby without the source's last changes.
+            Mode::Restore if is_standby => {
+                let next =
+                    "Use --follow to continue it, --promote to end it, or --abandon to cancel it.";
+                return refuse("the target is not empty: it is a standby".into(), next);
+            }
             Mode::Restore if self.replay.has_begun() && request.existing == Existing::Refuse => {
                 let what = "the target is not empty: it is a standby, or has an unfinished restore";
                 return refuse(

@@ -47,7 +47,7 @@ impl<S: Handle> Job<'_, S> {
         self.refresh_eventual().await
     }
 
-    /// Returns false if it has met a gap or a corrupt file.
+    /// Returns false if it has met a gap, an overlap or a corrupt file.
     async fn apply_new_files(&mut self) -> Result<bool, Error<S::Error>> {
         let Some(position) = self.position() else { return Ok(false) };
         let Ok(run) =
@@ -56,6 +56,10 @@ impl<S: Handle> Job<'_, S> {
             return Ok(false);
         };
         for file in run {
+            // An overlap is rare, and may be the sign of a second writer, which only the planner can tell.
+            if self.position() != Some(file.from) {
+                return Ok(false);
+            }
             let buffer = standby::buffered(self.files, &file);
             let files: &dyn Files = buffer.as_ref().map_or(self.files, |buffer| buffer);
             if !self.apply_if_intact(files, &file).await? {
@@ -210,7 +214,8 @@ pub(super) async fn reached_point<S: Handle>(store: &S) -> Result<RestorePoint, 
     };
     let Some(header) = standby::header(store, position).await? else {
         return refuse(
-            "this standby has not stored its users, indexes and settings, which needs release 0.5.0".into(),
+            "this is an interrupted restore, or a standby whose follower is older than 0.5.0"
+                .into(),
             "Name the location of the backups, or keep only the keys with 'kv restore --abandon'.",
         );
     };
