@@ -4,6 +4,7 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
+use bytesize::ByteSize;
 use clap::{Parser, Subcommand};
 use kv_check::transactions::Level;
 use kv_check::{
@@ -16,7 +17,7 @@ use kv_check::{
 /// Exit codes: 0 the history is valid; 1 violation found; 2 bad arguments or malformed history, nothing was checked;
 /// 3 I/O error; 4 unknown: the search budget ran out, part of the history could not be checked, or
 /// it has fewer successes than --min-ok;
-/// 5 internal error: an order that the checker found failed verification.
+/// 5 internal error: an order that the checker found failed verification; 6 the custom model failed.
 #[derive(Debug, Parser)]
 #[command(name = "kv-check", version)]
 #[command(args_conflicts_with_subcommands = true, subcommand_negates_reqs = true)]
@@ -27,14 +28,26 @@ pub(crate) struct Arguments {
     /// Print one JSON object instead of text.
     #[arg(long)]
     pub(crate) json: bool,
-    /// The history's format: json-lines, porcupine-kv, jepsen-log, jepsen-edn, violin, unit-json,
+    /// The history's format: operations, json-lines, porcupine-kv, jepsen-log, jepsen-edn, violin, unit-json,
     /// plume or awdit. Default: detected from the first lines.
     #[arg(long, value_name = "FORMAT")]
     pub(crate) format: Option<HistoryFormat>,
-    /// The data model of an EDN history, such as cas-register, set-full or list-append; an unknown name
+    /// The built-in data model, such as cas-register, set-full or list-append; an unknown name
     /// lists all models. Default: detected from the events.
     #[arg(long, value_name = "NAME")]
     pub(crate) model: Option<HistoryModel>,
+    /// Check against your own model: a shell command that reads and writes lines of JSON.
+    #[arg(long, value_name = "COMMAND", conflicts_with_all = ["model", "initial", "total", "level"])]
+    pub(crate) model_command: Option<String>,
+    /// Time limit for each answer of that command. Its start may take six times as long.
+    #[arg(long, value_name = "TIME", value_parser = duration, default_value = "10s", requires = "model_command")]
+    pub(crate) model_timeout: Duration,
+    /// A field that does not matter for the verdict. Can be repeated.
+    #[arg(long, value_name = "NAME")]
+    ignore_field: Vec<String>,
+    /// In a Jepsen history, a read of nil means that the register was empty, never that the result is unknown.
+    #[arg(long)]
+    nil_is_absent: bool,
     /// Skip and count unrecognized events instead of exiting with an error. Parts that cannot be checked
     /// no longer make the verdict unknown.
     #[arg(long)]
@@ -51,12 +64,15 @@ pub(crate) struct Arguments {
     #[arg(long, value_name = "LEVEL")]
     pub(crate) level: Option<Level>,
     /// Maximum search steps per key, in addition to one per operation. Default: 5,000,000, or no
-    /// limit if --budget is given. Memory use is bounded as well.
+    /// limit if --budget is given.
     #[arg(long, value_name = "STEPS")]
     budget_steps: Option<u64>,
     /// Time limit for the check, excluding parsing, such as 500ms, 10s, 2m.
     #[arg(long, value_name = "TIME", value_parser = duration)]
     pub(crate) budget: Option<Duration>,
+    /// Approximate memory limit of a search, in addition to the history itself, such as 2GiB.
+    #[arg(long, value_name = "SIZE", default_value = "256MiB")]
+    pub(crate) memory: ByteSize,
     /// Write an HTML timeline of the operations that explains any violation.
     #[arg(long, value_name = "FILE.html")]
     pub(crate) report: Option<PathBuf>,
@@ -66,8 +82,8 @@ pub(crate) struct Arguments {
     /// Exit with 4 if a history has fewer successful operations than this, because it proves too little.
     #[arg(long, value_name = "N", default_value_t = 0, overrides_with = "min_ok")]
     pub(crate) min_ok: usize,
-    /// History files, test directories that contain one, or - for standard input. Each is checked by
-    /// itself, and the worst result is the exit code.
+    /// History files, test directories that contain one, or - for standard input. Files with one
+    /// record per operation form one history. Others are checked separately, and the worst result is the exit code.
     #[arg(required = true, value_name = "HISTORY")]
     pub(crate) histories: Vec<PathBuf>,
 }
@@ -79,6 +95,9 @@ impl Arguments {
         (reading.format, reading.model) = (self.format, self.model);
         (reading.initial, reading.total) = (self.initial.clone(), self.total);
         reading.skips_unknown = self.skip_unknown;
+        reading.ignored_fields.clone_from(&self.ignore_field);
+        reading.nil_is_absent = self.nil_is_absent;
+        reading.has_custom_model = self.model_command.is_some();
         reading
     }
 
@@ -137,6 +156,8 @@ pub(crate) enum Exit {
     Unknown = 4,
     /// The checker contradicted itself.
     Internal = 5,
+    /// The custom model crashed, hung or contradicted itself.
+    Model = 6,
 }
 
 impl Exit {
@@ -155,7 +176,8 @@ impl Exit {
 impl Exit {
     /// The result of two histories. A violation is certain, so only a defect of the checker outweighs it.
     pub(crate) fn worse(self, other: Self) -> Self {
-        let worst_first = [Self::Internal, Self::Violated, Self::Usage, Self::Io, Self::Unknown];
+        let worst_first =
+            [Self::Internal, Self::Violated, Self::Model, Self::Usage, Self::Io, Self::Unknown];
         worst_first.into_iter().find(|exit| [self, other].contains(exit)).unwrap_or(Self::Holds)
     }
 }

@@ -7,6 +7,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use crate::report::Verdict;
 use crate::transactions::level::Level;
 
 /// Steps of one search beyond one for each operation, unless [`Options`] set another number.
@@ -36,6 +37,12 @@ impl Default for Options {
 }
 
 impl Options {
+    /// The same options with at most so many steps.
+    pub(crate) fn with_steps_max(&self, steps: u64) -> Self {
+        let steps = self.budget_steps.unwrap_or(u64::MAX).min(steps);
+        Self { budget_steps: (steps < u64::MAX).then_some(steps), ..self.clone() }
+    }
+
     /// Steps that one search of so many operations may take.
     pub(crate) fn steps(&self, operations: usize) -> Steps {
         let left =
@@ -50,45 +57,39 @@ const SHARE_STEPS: u64 = 50_000;
 /// Factor by which the steps for each of them grow after every failed round.
 const SHARE_FACTOR: u64 = 8;
 
+/// The steps of the first round, which finds the obvious violations.
+const GLANCE_STEPS: u64 = 2_000;
+
 /// Decides `count` things, by their numbers, so that no hard one takes the time of the others.
 ///
-/// All of them are tried with few steps, the undecided ones with more, and so on up to the limit,
-/// or until the searches are stopped. `decide` returns its result, and true if more steps may help;
-/// its last result counts.
+/// All of them are tried with few steps, the undecided ones with more, and so on up to the limit, until the searches
+/// are stopped, or until one is violated, which settles the verdict. The last result of `decide` counts.
 pub(crate) fn share<T>(
     count: usize,
     options: &Options,
-    mut decide: impl FnMut(usize, &Options) -> (T, bool),
+    mut decide: impl FnMut(usize, &Options) -> (T, Verdict),
 ) -> Vec<T> {
     let limit = options.budget_steps.unwrap_or(u64::MAX);
-    // A single thing shares with no other. The rounds before the last one cost a seventh of that
-    // together.
-    let mut steps = limit;
-    while count > 1 && steps / SHARE_FACTOR >= SHARE_STEPS {
+    // A single thing shares with no other. The rounds before the last one cost a seventh of that together.
+    let mut rounds: Vec<u64> = vec![limit];
+    let mut steps = limit / SHARE_FACTOR;
+    while count > 1 && steps >= SHARE_STEPS {
+        rounds.push(steps);
         steps /= SHARE_FACTOR;
     }
-    let part = |steps| {
-        let budget_steps = if steps == u64::MAX { None } else { Some(steps) };
-        Options { budget_steps, ..options.clone() }
-    };
-    let mut left = Vec::new();
-    let first = part(steps);
-    let mut found: Vec<T> = (0..count)
-        .map(|number| {
-            let (found, is_open) = decide(number, &first);
-            left.extend(is_open.then_some(number));
-            found
-        })
-        .collect();
-    while steps < limit && !left.is_empty() && !options.stop.is_stopped() {
-        let next = steps.saturating_mul(SHARE_FACTOR);
-        steps = if next > limit / 2 { limit } else { next };
-        let more = part(steps);
-        left.retain(|number| {
-            let (better, is_open) = decide(*number, &more);
-            found[*number] = better;
-            is_open
-        });
+    rounds.extend((count > 1 && limit > GLANCE_STEPS).then_some(GLANCE_STEPS));
+    let mut next_round = || rounds.pop().map(|steps| options.with_steps_max(steps));
+    let first = next_round().expect("there is a last round");
+    let (mut found, mut verdicts): (Vec<T>, Vec<Verdict>) =
+        (0..count).map(|number| decide(number, &first)).unzip();
+    let mut is_settled = verdicts.contains(&Verdict::Violated);
+    while let Some(round) = next_round() {
+        for number in 0..count {
+            if verdicts[number] == Verdict::Unknown && !is_settled && !options.stop.is_stopped() {
+                (found[number], verdicts[number]) = decide(number, &round);
+                is_settled = verdicts[number] == Verdict::Violated;
+            }
+        }
     }
     found
 }
@@ -97,19 +98,47 @@ pub(crate) fn share<T>(
 ///
 /// A check that is stopped answers soon, and everything that is undecided by then is unknown.
 #[derive(Debug, Clone, Default)]
-pub struct Stop(Arc<AtomicBool>);
+pub struct Stop(Arc<Limits>);
+
+#[derive(Debug, Default)]
+struct Limits {
+    is_stopped: AtomicBool,
+    bytes_max: Option<u64>,
+    has_reached_memory_limit: AtomicBool,
+}
 
 impl Stop {
+    /// Also ends each search that keeps more than about so many bytes, instead of the default of 256 MiB.
+    #[must_use]
+    pub fn with_memory_limit(bytes: u64) -> Self {
+        Self(Arc::new(Limits { bytes_max: Some(bytes), ..Limits::default() }))
+    }
+
+    /// Returns true if a search has ended for lack of memory.
+    #[must_use]
+    pub fn has_reached_memory_limit(&self) -> bool {
+        self.0.has_reached_memory_limit.load(Ordering::Relaxed)
+    }
+
+    /// Returns true, and remembers that, if a search may not keep so many bytes.
+    pub(crate) fn is_too_much(&self, bytes: u64) -> bool {
+        let is_too_much = bytes > self.0.bytes_max.unwrap_or(KEPT_BYTES_MAX);
+        if is_too_much {
+            self.0.has_reached_memory_limit.store(true, Ordering::Relaxed);
+        }
+        is_too_much
+    }
+
     /// Ends the searches.
     pub fn stop(&self) {
         // Nothing else is handed over with the flag, so its order among other accesses is free.
-        self.0.store(true, Ordering::Relaxed);
+        self.0.is_stopped.store(true, Ordering::Relaxed);
     }
 
     /// Returns true if the searches shall end.
     #[must_use]
     pub fn is_stopped(&self) -> bool {
-        self.0.load(Ordering::Relaxed)
+        self.0.is_stopped.load(Ordering::Relaxed)
     }
 }
 
@@ -148,9 +177,14 @@ impl Steps {
     /// Pays for memory that is kept; there are no steps left if that is too much.
     pub(crate) fn keep(&mut self, bytes: usize) {
         self.kept_bytes = self.kept_bytes.saturating_add(bytes as u64);
-        if self.kept_bytes > KEPT_BYTES_MAX {
+        if self.stop.is_too_much(self.kept_bytes) {
             self.left = 0;
         }
+    }
+
+    /// Notes that some memory is free again.
+    pub(crate) fn release(&mut self, bytes: usize) {
+        self.kept_bytes = self.kept_bytes.saturating_sub(bytes as u64);
     }
 
     /// Notes that all memory that was paid for is free again.
@@ -209,7 +243,7 @@ mod tests {
                 }
                 steps.take()
             });
-            (is_done, !is_done)
+            (is_done, if is_done { Verdict::Holds } else { Verdict::Unknown })
         })
     }
 
@@ -227,8 +261,16 @@ mod tests {
         let mut last = [0; 2];
         let found = share(2, &options, |number, options| {
             last[number] = options.budget_steps.unwrap();
-            (last[number], number == 0)
+            (last[number], [Verdict::Unknown, Verdict::Holds][number])
         });
-        assert_eq!((found, last), (vec![1_000_000, 125_000], [1_000_000, 125_000]));
+        assert_eq!((found, last), (vec![1_000_000, GLANCE_STEPS], [1_000_000, GLANCE_STEPS]));
+    }
+
+    #[test]
+    fn a_violation_ends_the_spending() {
+        let found = share(2, &Options::default(), |number, options| {
+            (options.budget_steps, [Verdict::Unknown, Verdict::Violated][number])
+        });
+        assert_eq!(found, [Some(GLANCE_STEPS); 2]);
     }
 }

@@ -19,6 +19,9 @@ use crate::operation::{self, Operation, Paired};
 use crate::report::{Operations, Report, Verdict};
 use crate::witness;
 
+/// The steps of each search for the culprit of a further violated key.
+const FURTHER_KEY_STEPS: u64 = 20_000;
+
 /// Checks a history with the default limits.
 #[must_use]
 pub fn check(history: &History) -> Report {
@@ -47,6 +50,10 @@ pub fn check_with(history: &History, options: &Options) -> Report {
             Decision::Holds(order) => report.holds(history, key, operations, order),
             Decision::Unknown => report.undecided.push((*key).to_owned()),
             Decision::Violated(disorder) => {
+                // The text explains only the first key.
+                let steps_max =
+                    if report.violations.is_empty() { u64::MAX } else { FURTHER_KEY_STEPS };
+                let options = &options.with_steps_max(steps_max);
                 let violation = linearizability::locate(operations, &disorder, options);
                 let explanation =
                     Explanation { history, operations, violation: &violation, options };

@@ -7,6 +7,7 @@
 use serde::Serialize;
 
 use crate::budget::{Options, share};
+use crate::report::Verdict;
 
 /// Methods of deciding about a key or an object.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
@@ -72,6 +73,14 @@ impl Method {
 }
 
 impl<V> Decision<V> {
+    pub(crate) fn verdict(&self) -> Verdict {
+        match self {
+            Self::Holds(_) => Verdict::Holds,
+            Self::Violated(_) => Verdict::Violated,
+            Self::Unknown => Verdict::Unknown,
+        }
+    }
+
     /// The decision, made by `method`.
     pub(crate) fn by(self, method: Method) -> Decided<V> {
         Decided { method, decision: self }
@@ -86,7 +95,7 @@ pub(crate) fn decide_all<T, V>(
 ) -> Vec<Decided<V>> {
     share(items.len(), options, |number, options| {
         let decided = decide(&items[number], options);
-        let is_open = matches!(decided.decision, Decision::Unknown);
-        (decided, is_open)
+        let verdict = decided.decision.verdict();
+        (decided, verdict)
     })
 }

@@ -1,5 +1,6 @@
 //! Finding a history and reading its bytes.
 
+use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io::{self, Read as _};
 use std::path::{Path, PathBuf};
@@ -12,6 +13,8 @@ use kv_check::{ParseError, Reading, Recording};
 const NAMES: [&str; 5] =
     ["history.edn", "history.json", "history.bincode", "history.txt", "jepsen.log"];
 
+const START_BYTES: u64 = 16 * 1024;
+
 /// A history as it was saved.
 #[derive(Debug)]
 pub(crate) enum Input {
@@ -19,6 +22,70 @@ pub(crate) enum Input {
     Dbcop(Vec<u8>),
     /// A log for each session.
     Cobra(Vec<Vec<u8>>),
+}
+
+/// Files in the `operations` format, which form one history.
+pub(crate) struct Merged {
+    pub(crate) paths: Vec<PathBuf>,
+    texts: Vec<String>,
+}
+
+impl Merged {
+    /// Returns none unless the arguments name several files or a directory, and a file has that format.
+    pub(crate) fn open(arguments: &[PathBuf], reading: &Reading) -> Result<Option<Self>> {
+        let mut paths: Vec<PathBuf> = Vec::new();
+        for path in arguments {
+            match path.is_dir() && !NAMES.iter().any(|name| path.join(name).is_file()) {
+                true => paths.extend(
+                    files_in(path, &["jsonl", "ndjson", "json", "csv", "tsv"]).unwrap_or_default(),
+                ),
+                false => paths.push(path.clone()),
+            }
+        }
+        let has_format =
+            |path: &PathBuf| start_of(path).is_some_and(|text| reading.is_operations(&text));
+        // A pipe cannot be read twice, so only --format can tell what it has.
+        let is_told = reading.has_custom_model || reading.is_operations("");
+        if paths == arguments[..1] || !(is_told || paths.iter().any(has_format)) {
+            return Ok(None);
+        }
+        let mut known: BTreeSet<PathBuf> = BTreeSet::new();
+        paths.retain(|path| known.insert(fs::canonicalize(path).unwrap_or_else(|_| path.clone())));
+        let text = |path: &PathBuf| match open(path)? {
+            Input::Text(text) => Ok(text),
+            _ => bail!("{} is a binary history; check it separately", path.display()),
+        };
+        let texts = paths.iter().map(text).collect::<Result<_>>()?;
+        Ok(Some(Self { paths, texts }))
+    }
+
+    pub(crate) fn read(&self, reading: &Reading) -> Result<Recording, ParseError> {
+        let names: Vec<String> = self.paths.iter().map(|path| path.display().to_string()).collect();
+        let files =
+            names.iter().zip(&self.texts).map(|(name, text)| (name.as_str(), text.as_str()));
+        reading.operations(&files.collect::<Vec<_>>())
+    }
+}
+
+/// The text of a regular file, or of as much of it as shows its format.
+fn start_of(path: &Path) -> Option<String> {
+    let file = File::open(Some(path).filter(|path| path.is_file())?).ok()?;
+    let mut bytes = Vec::new();
+    file.take(START_BYTES).read_to_end(&mut bytes).ok()?;
+    // The cut may be inside a character, or the first record may be even longer.
+    let text = kv_text::decode(bytes).ok().filter(|text| text.trim().contains('\n'));
+    text.or_else(|| kv_text::decode(fs::read(path).ok()?).ok())
+}
+
+fn files_in(directory: &Path, extensions: &[&str]) -> Result<Vec<PathBuf>> {
+    let entries = fs::read_dir(directory).context("cannot read the history")?;
+    let mut files: Vec<PathBuf> =
+        entries.map(|entry| entry.map(|entry| entry.path())).collect::<io::Result<_>>()?;
+    files.retain(|file| {
+        file.extension().is_some_and(|extension| extensions.iter().any(|it| extension == *it))
+    });
+    files.sort_unstable();
+    Ok(files)
 }
 
 /// The history in a file, in the folder of a test, or in standard input if the path is `-`.
@@ -57,15 +124,11 @@ fn folder(path: &Path) -> Result<Input> {
     if let Some(file) = NAMES.iter().map(|name| path.join(name)).find(|file| file.is_file()) {
         return input(bytes(&file)?);
     }
-    let entries = fs::read_dir(path).context("cannot read the history")?;
-    let mut files: Vec<PathBuf> =
-        entries.map(|entry| entry.map(|entry| entry.path())).collect::<io::Result<_>>()?;
-    files.retain(|file| file.extension().is_some_and(|extension| extension == "log"));
-    files.sort_unstable();
+    let files = files_in(path, &["log"])?;
     let logs = files.iter().map(|file| bytes(file)).collect::<Result<Vec<_>>>()?;
     if logs.is_empty() || !logs.iter().all(|log| log.is_empty() || is_cobra(log)) {
         bail!(
-            "cannot read the history: this directory has no {}, and no Cobra logs",
+            "cannot read the history: this directory has no {}, no JSON or CSV files of operations, and no Cobra logs",
             NAMES.join(", ")
         );
     }

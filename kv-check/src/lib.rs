@@ -29,6 +29,8 @@
 //! - `model`: the behaviour of a single copy of one key.
 //! - `linearizability`: zones of unique values, or the search, per key.
 //! - `object`: queues, strings and other types; [`mod@format`]: histories of other programs.
+//! - [`custom`]: models of your own; `stale`: violations that need no search.
+//! - `timeline` and `summary`: client names, times and faults, and a violation in one sentence.
 //! - `decision`: the decision about a key, and its method.
 //! - `witness`: replays the orders that were found; `explain`, `reason` and `window`: descriptions
 //!   of a violation for people.
@@ -47,6 +49,7 @@ extern crate self as kv_check;
 
 mod budget;
 mod check;
+pub mod custom;
 mod decision;
 mod explain;
 pub mod format;
@@ -65,9 +68,12 @@ mod reason;
 mod recording;
 pub mod report;
 mod sort;
+mod stale;
+mod summary;
 #[cfg(test)]
 #[path = "../tests/support/mod.rs"]
 mod support;
+mod timeline;
 pub mod transactions;
 pub mod values;
 mod window;

@@ -6,6 +6,7 @@
 mod args;
 mod input;
 mod output;
+mod subprocess;
 mod verify;
 
 use std::io;
@@ -16,10 +17,12 @@ use std::time::Duration;
 
 use anyhow::Context;
 use clap::Parser as _;
-use kv_check::{Options, ParseError, Stop};
+use kv_check::{Options, ParseError, Reading, Recording, Stop, Verdict};
 use kv_text::TextError;
 
 use crate::args::{Arguments, Command, Exit};
+use crate::input::{Input, Merged};
+use crate::subprocess::Subprocess;
 
 fn main() -> ExitCode {
     let arguments = Arguments::parse();
@@ -27,11 +30,22 @@ fn main() -> ExitCode {
         let agrees = verify::verify(manifest, &Options::default(), &mut io::stdout().lock());
         return exit_of(agrees.map(|it| if it { Exit::Holds } else { Exit::Violated })).into();
     }
-    if let Some(clash) = output::clash(&arguments) {
+    let merged = match Merged::open(&arguments.histories, &arguments.reading()) {
+        Ok(merged) => merged,
+        Err(error) => return exit_of(Err(error)).into(),
+    };
+    if let Some(clash) = output::clash(&arguments, merged.as_ref()) {
         output::warn(&clash);
         return Exit::Usage.into();
     }
-    let exits = arguments.histories.iter().map(|path| exit_of(check(&arguments, path)));
+    if let Some(merged) = merged {
+        let recording = read(&arguments, "the history", |reading| merged.read(reading));
+        return exit_of(
+            recording.and_then(|recording| check(&arguments, "the history", None, recording)),
+        )
+        .into();
+    }
+    let exits = arguments.histories.iter().map(|path| exit_of(check_file(&arguments, path)));
     exits.fold(Exit::Holds, Exit::worse).into()
 }
 
@@ -43,29 +57,73 @@ fn exit_of(result: anyhow::Result<Exit>) -> Exit {
     })
 }
 
-fn check(arguments: &Arguments, path: &Path) -> anyhow::Result<Exit> {
-    let (input, reading) = (input::open(path)?, arguments.reading());
-    let mut recording = input.read(&reading).with_context(|| {
-        let can_skip = !reading.skips_unknown && input.read(&arguments.lenient_reading()).is_ok();
+fn check_file(arguments: &Arguments, path: &Path) -> anyhow::Result<Exit> {
+    let input: Input = input::open(path)?;
+    let name = path.display().to_string();
+    // A part of a history could pass or fail by itself.
+    if arguments.histories.len() > 1
+        && matches!(&input, Input::Text(text) if arguments.reading().is_operations(text))
+    {
+        output::warn(&format!(
+            "{name}: to merge operations from several pipes, pass --format operations"
+        ));
+        return Ok(Exit::Usage);
+    }
+    let recording = read(arguments, &name, |reading| input.read(reading))?;
+    drop(input);
+    check(arguments, &name, (arguments.histories.len() > 1).then_some(path), recording)
+}
+
+fn read(
+    arguments: &Arguments,
+    name: &str,
+    read: impl Fn(&Reading) -> Result<Recording, ParseError>,
+) -> anyhow::Result<Recording> {
+    read(&arguments.reading()).with_context(|| {
+        let can_skip = !arguments.skip_unknown && read(&arguments.lenient_reading()).is_ok();
         let hint = if can_skip { " (--skip-unknown checks the rest)" } else { "" };
-        format!("{}{hint}", path.display())
-    })?;
+        format!("{name}{hint}")
+    })
+}
+
+/// `file` tells the reports of several histories apart.
+fn check(
+    arguments: &Arguments,
+    name: &str,
+    file: Option<&Path>,
+    mut recording: Recording,
+) -> anyhow::Result<Exit> {
     recording.require_successes(arguments.min_ok);
     if recording.success_count() == Some(0) && arguments.min_ok == 0 {
         output::warn(&format!(
-            "{}: warning: no operation succeeded, so the history proves nothing; --min-ok 1 makes this an error",
-            path.display()
+            "{name}: warning: no operation succeeded, so the history proves nothing; --min-ok 1 makes this an error"
         ));
     }
-    let stop = Stop::default();
+    let stop = Stop::with_memory_limit(arguments.memory.as_u64());
     if let Some(budget) = arguments.budget {
         stop_after(budget, stop.clone());
     }
     let level = arguments.level.unwrap_or_else(|| recording.strongest_level());
-    let finding = recording.check(&arguments.options(stop, level));
+    let options = arguments.options(stop, level);
+    let checked = match &arguments.model_command {
+        Some(command) => Subprocess::start(command, arguments.model_timeout)
+            .and_then(|model| recording.check_model(&model, &options)),
+        None => Ok(recording.check(&options)),
+    };
+    let Ok(finding) = checked
+        .map_err(|error| output::warn(&format!("--model-command: {error}; there is no verdict")))
+    else {
+        return Ok(Exit::Model);
+    };
+    if finding.verdict() == Verdict::Unknown && options.stop.has_reached_memory_limit() {
+        recording.add_doubt(format!(
+            "a search reached the memory limit of {}; raise --memory",
+            arguments.memory
+        ));
+    }
     // A report that cannot be saved must not hide a violation.
     let saved: Exit = exit_of(output::files(arguments, &recording, &finding).map(|()| Exit::Holds));
-    let file: Option<&Path> = (arguments.histories.len() > 1).then_some(path);
+
     output::print(file, &recording, &finding, arguments.json).context("cannot write the report")?;
     Ok(Exit::of(&finding).worse(saved))
 }

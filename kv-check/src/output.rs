@@ -10,6 +10,7 @@ use kv_check::{Finding, Recording};
 use serde::Serialize;
 
 use crate::args::Arguments;
+use crate::input::Merged;
 
 /// Prints a line on standard error. If that is closed, there is no way to report anything.
 pub(crate) fn warn(text: &str) {
@@ -31,18 +32,17 @@ pub(crate) fn files(arguments: &Arguments, recording: &Recording, finding: &Find
 }
 
 /// The reason why files cannot be written to the requested places: other data would be lost.
-pub(crate) fn clash(arguments: &Arguments) -> Option<String> {
+pub(crate) fn clash(arguments: &Arguments, merged: Option<&Merged>) -> Option<String> {
     let (page, witness) = (arguments.report.as_deref(), arguments.witness.as_deref());
-    let [history] = arguments.histories.as_slice() else {
+    if merged.is_none() && arguments.histories.len() > 1 {
         let text = "--report and --witness describe one history; check each file with a command of its own";
         return page.or(witness).map(|_| text.to_owned());
-    };
-    let history: &Path = history;
-    let pairs = [
-        ("page", page, "history", Some(history)),
-        ("order", witness, "history", Some(history)),
-        ("order", witness, "page", page),
-    ];
+    }
+    let mut pairs = vec![("order", witness, "page", page)];
+    for history in merged.map_or(&arguments.histories, |merged| &merged.paths) {
+        pairs.push(("page", page, "history", Some(history)));
+        pairs.push(("order", witness, "history", Some(history)));
+    }
     pairs.into_iter().find_map(|(one, path, other, other_path)| {
         let path = path.filter(|path| other_path.is_some_and(|other| is_same_file(path, other)))?;
         Some(format!("{}: the {one} would overwrite the {other}", path.display()))
@@ -73,6 +73,10 @@ struct Told<'a> {
     not_checked: &'a [String],
     #[serde(skip_serializing_if = "<[String]>::is_empty")]
     remarks: &'a [String],
+    #[serde(skip_serializing_if = "Option::is_none")]
+    explanation: Option<String>,
+    #[serde(skip_serializing_if = "<[String]>::is_empty")]
+    clients: &'a [String],
 }
 
 /// Prints the finding; a reader that closes the pipe early has seen enough. `file` tells several histories apart.
@@ -86,9 +90,21 @@ pub(crate) fn print(
     let name: Option<String> = file.map(|path| path.display().to_string());
     let file: Option<&str> = name.as_deref();
     let mut text = match (is_json, file) {
-        (true, _) => serde_json::to_string(&Told { file, finding, not_checked, remarks })? + "\n",
-        (false, Some(file)) => format!("==> {} <==\n{finding}", printable(file)),
-        (false, None) => finding.to_string(),
+        (true, _) => {
+            let (explanation, clients) = (recording.explain(finding), recording.clients());
+            serde_json::to_string(&Told {
+                file,
+                finding,
+                not_checked,
+                remarks,
+                explanation,
+                clients,
+            })? + "\n"
+        }
+        (false, Some(file)) => {
+            format!("==> {} <==\n{}", printable(file), recording.report(finding))
+        }
+        (false, None) => recording.report(finding),
     };
     if !is_json {
         for (what, sentences) in [("not checked", not_checked), ("note", remarks)] {

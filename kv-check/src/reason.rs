@@ -6,10 +6,12 @@
 //! values at the same time. A rule applies only if its sentence is true of the whole history and
 //! describes something impossible. Where none applies, the last sentence is true of every conflict.
 
-use crate::explain::is_initial;
+use crate::explain::{index, is_initial};
 use crate::history::{Expect, History, MicroOp, Observed, Process};
 use crate::operation::{Operation, Outcome};
-use crate::report::shortened;
+use crate::report::{KeyViolation, shortened};
+use crate::stale::{self, Stale};
+use crate::timeline::Timeline;
 
 /// No more operations of a conflict than this are looked at.
 const FACTS_MAX: usize = 40;
@@ -41,27 +43,61 @@ struct Fact<'h> {
     missed: Option<Held<'h>>,
 }
 
+/// The sentence about the operations of a violation's window, and the position at which its culprit completed.
+pub(crate) fn explain(
+    history: &History,
+    operations: &[Operation<'_>],
+    violation: &KeyViolation,
+    timeline: &Timeline,
+) -> Option<(String, u64)> {
+    // Both are in the order of invocation.
+    let mut places = Vec::new();
+    let mut window = violation.window.iter().map(|view| view.index).peekable();
+    let mut culprit = None;
+    for (place, operation) in operations.iter().enumerate() {
+        let index = index(history, operation);
+        if is_initial(history, operation) || window.next_if_eq(&index).is_some() {
+            places.push(place);
+        }
+        if index == violation.culprit.index {
+            culprit = Some(place);
+        }
+    }
+    let end = operations[culprit?].completed()? as u64 - history.invented();
+    Some((reason(history, operations, &places, culprit?, timeline), end))
+}
+
 /// The sentence about the operations at `places`, of which the culprit completed last.
-pub(crate) fn reason(
+fn reason(
     history: &History,
     operations: &[Operation<'_>],
     places: &[usize],
     culprit: usize,
+    timeline: &Timeline,
 ) -> String {
     let last = &operations[culprit];
     let end = last.completed().unwrap_or(usize::MAX);
     if matches!(last.outcome(), Outcome::Failed) {
-        let Fact { text, .. } = Fact::new(history, last, end);
+        let Fact { text, .. } = Fact::new(history, last, end, timeline);
         return format!("The request failed, but its effect was observed: {text}.");
     }
-    let fact = |place: &usize| Fact::new(history, &operations[*place], end);
+    let fact = |place: &usize| Fact::new(history, &operations[*place], end, timeline);
     let facts = places.iter().take(FACTS_MAX).map(fact).collect();
     let story = Story { operations, end, facts };
     let told = story.unwritten().or_else(|| story.shrinking()).or_else(|| story.no_room());
     let told = told.or_else(|| story.replaced_twice()).or_else(|| story.undeleted());
     let told = told.or_else(|| story.lasting()).or_else(|| story.two_at_once());
+    let stale = stale::find(&stale::touches(operations, end.saturating_add(1)))
+        .filter(|it| it.read == culprit);
+    let told = told.or_else(|| {
+        let Stale { read, overwrite, source, .. } = stale?;
+        let [first, then, last] = [source?, overwrite?, read].map(|place| fact(&place).text);
+        Some(format!(
+            "First, {first}, then {then}, and later {last}; but nobody had written that again."
+        ))
+    });
     told.unwrap_or_else(|| {
-        let Fact { text, .. } = Fact::new(history, last, end);
+        let Fact { text, .. } = Fact::new(history, last, end, timeline);
         format!("In whichever order the others took effect, it cannot be that {text}.")
     })
 }
@@ -113,13 +149,17 @@ impl<'h> Held<'h> {
 
 impl<'h> Fact<'h> {
     /// The facts from an operation, as if events from `end` on were not known yet.
-    fn new(history: &History, operation: &Operation<'h>, end: usize) -> Self {
+    fn new(history: &History, operation: &Operation<'h>, end: usize, timeline: &Timeline) -> Self {
         let ended = operation.completed().filter(|event| *event <= end);
         let begun = operation.invoked();
         let who = match history.events[begun].process {
-            Process::Client(number) => format!("process {number}"),
+            Process::Client(number) => timeline.client(number),
             Process::Nemesis => "the nemesis".to_owned(),
         };
+        let position = |event: usize| (event as u64).checked_sub(history.invented());
+        let period =
+            position(begun).and_then(|begun| timeline.period_at(begun, ended.and_then(position)));
+        let when = period.map(|period| format!(" {period}")).unwrap_or_default();
         let mut fact = Self {
             text: String::new(),
             begun,
@@ -129,7 +169,7 @@ impl<'h> Fact<'h> {
             missed: None,
         };
         let (Outcome::Ok(answer), Some(ended)) = (operation.outcome(), ended) else {
-            fact.text = format!("{who} asked to {}", asked(operation.request));
+            fact.text = format!("{who} asked to {}{when}", asked(operation.request));
             return fact;
         };
         fact.ended = ended;
@@ -138,7 +178,7 @@ impl<'h> Fact<'h> {
             MicroOp::Put { value, .. } if is_initial(history, operation) => {
                 format!("it held {} at first", quoted(value))
             }
-            _ => format!("{who} {did}"),
+            _ => format!("{who} {did}{when}"),
         };
         fact
     }

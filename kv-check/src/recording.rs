@@ -12,9 +12,10 @@ use crate::format::{BankRecord, QueueRecord, Recorded, Recording, RegisterRecord
 use crate::judge;
 use crate::object::{
     Call, Counter, GrowSet, Mutex, Object, PENDING, Presence, Queue, Registers, Side, StringAction,
-    Text, Typed, fifo, joined, lifo, observed, search,
+    Text, Typed, fifo, joined, lifo, observed, prefixes, search, stale_read,
 };
-use crate::report::{Report, Verdict, as_count, printable};
+use crate::report::{ADVICE, Report, Verdict, as_count, printable};
+use crate::timeline::Timeline;
 use crate::transactions::{
     Cases, Level, Rules, TxnReport, Variant, bank, check_cases, check_transactions, long_fork,
     session_guarantees,
@@ -83,6 +84,10 @@ impl Recording {
         if let (true, Finding::Transactions(report)) = (self.1.is_timeless, &mut finding) {
             report.forget_time();
         }
+        self.with_doubts(finding)
+    }
+
+    pub(crate) fn with_doubts(&self, mut finding: Finding) -> Finding {
         if !self.1.doubts.is_empty() && finding.verdict() == Verdict::Holds {
             finding.doubt();
         }
@@ -148,6 +153,14 @@ impl Recording {
             Recorded::Cases(cases) => Finding::Cases(check_cases(cases, options)),
             Recorded::Transactions(history) => {
                 Finding::Transactions(Box::new(check_transactions(history, options)))
+            }
+            Recorded::Custom(_) => {
+                let notes = vec!["this history needs a custom model; call check_model".to_owned()];
+                Finding::Objects(Objects {
+                    verdict: Verdict::Unknown,
+                    notes,
+                    ..Objects::new("objects")
+                })
             }
             Recorded::Apart(parts) => {
                 let kind = match parts.first() {
@@ -274,7 +287,10 @@ fn tasks<'r>(
             let task = |record: &'r RegisterRecord| {
                 let RegisterRecord { names, calls } = record;
                 let (count, name) = (names.len(), joined(other, names));
-                let decide = move |options: &Options| decided(&Registers(count), calls, options);
+                let decide = move |options: &Options| match stale_read(count, calls) {
+                    Some(_) => Decision::Violated(()).by(Method::Search),
+                    None => decided(&Registers(count), calls, options),
+                };
                 Task::new(decide, move |objects, decided| {
                     objects.add(&Registers(count), &name, calls, decided);
                     objects.explain(&name, || window::of_registers(record, options));
@@ -287,6 +303,7 @@ fn tasks<'r>(
         | Recorded::Bank(_)
         | Recorded::LongFork(_)
         | Recorded::Cases(_)
+        | Recorded::Custom(_)
         | Recorded::Transactions(_)
         | Recorded::Apart(_) => Vec::new(),
     }
@@ -299,7 +316,7 @@ fn string_task<'r>(
 ) -> Task<'r> {
     let decide = move |options: &Options| match observed::decide(calls) {
         Some(decision) => decision.by(Method::ObservedOrder),
-        None => decided(&Text, calls, options),
+        None => prefixes::decide(calls, options).by(Method::Search),
     };
     Task::new(decide, move |objects, decided| {
         objects.add(&Text, key, calls, decided);
@@ -333,8 +350,8 @@ impl Objects {
     fn of(kind: &'static str, tasks: &[Task<'_>], options: &Options) -> Self {
         let found = share(tasks.len(), options, |number, options| {
             let found = (tasks[number].decide)(options);
-            let is_open = matches!(found.0.decision, Decision::Unknown);
-            (found, is_open)
+            let verdict = found.0.decision.verdict();
+            (found, verdict)
         });
         let mut objects = Self::new(kind);
         for (task, (decided, notes)) in tasks.iter().zip(found) {
@@ -429,7 +446,7 @@ impl fmt::Display for Finding {
 }
 
 impl Objects {
-    fn new(kind: &'static str) -> Self {
+    pub(crate) fn new(kind: &'static str) -> Self {
         let (verdict, count, operations, pending) = (Verdict::Holds, 0, 0, 0);
         let (violated, undecided) = (Vec::new(), Vec::new());
         let (notes, flaws) = (Vec::new(), Vec::new());
@@ -451,7 +468,7 @@ impl Objects {
     }
 
     /// Looks for the calls that exclude each other, if the object that was added last is violated.
-    fn explain(&mut self, name: &str, find: impl FnOnce() -> ObjectWindow) {
+    pub(crate) fn explain(&mut self, name: &str, find: impl FnOnce() -> ObjectWindow) {
         let is_violated = self.violated.last().is_some_and(|last| last == name);
         if is_violated && self.windows.len() < WINDOWS_MAX {
             let mut window = find();
@@ -460,7 +477,7 @@ impl Objects {
         }
     }
 
-    fn add<O: Object>(
+    pub(crate) fn add<O: Object>(
         &mut self,
         object: &O,
         name: &str,
@@ -494,6 +511,12 @@ impl Objects {
 
 impl fmt::Display for Objects {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.write(out, &Timeline::default())
+    }
+}
+
+impl Objects {
+    pub(crate) fn write(&self, out: &mut dyn fmt::Write, timeline: &Timeline) -> fmt::Result {
         let Self { count, kind, operations, pending, .. } = self;
         writeln!(out, "history     {count} {kind}, {operations} operations, {pending} pending")?;
         writeln!(out, "method      {}", self.method.name())?;
@@ -504,7 +527,8 @@ impl fmt::Display for Objects {
         if let Some(first) = self.flaws.first() {
             writeln!(out, "INTERNAL ERROR of the checker, please report it: {first}")?;
         }
-        for (what, names) in [("violated", &self.violated), ("undecided", &self.undecided)] {
+        let undecided = if self.violated.is_empty() { "undecided" } else { "skipped" };
+        for (what, names) in [("violated", &self.violated), (undecided, &self.undecided)] {
             for name in names.iter().take(10) {
                 writeln!(out, "{what:11} {}", printable(name))?;
             }
@@ -513,7 +537,10 @@ impl fmt::Display for Objects {
             }
         }
         if let Some(window) = self.windows.first() {
-            window.fmt(out)?;
+            window.write(out, timeline)?;
+        }
+        if self.verdict == Verdict::Unknown && !self.undecided.is_empty() {
+            writeln!(out, "next        {ADVICE}")?;
         }
         for note in &self.notes {
             writeln!(out, "            {}", printable(note))?;

@@ -18,9 +18,13 @@ use serde::{Serialize, Serializer};
 use crate::decision::Method;
 use crate::history::{History, Model};
 use crate::operation::HistoryError;
+use crate::timeline::Timeline;
 
 /// The most lines that the text form has.
 pub const TEXT_LINES_MAX: usize = 25;
+
+/// What to do about a search that has reached a limit.
+pub(crate) const ADVICE: &str = "try again with a larger --budget or --budget-steps; unique values and fewer clients per key are faster to check";
 
 /// Limit of the operations of a window in the text form, beside the culprit.
 const WINDOW_LINES_MAX: usize = 10;
@@ -153,7 +157,7 @@ impl Report {
         }
     }
 
-    fn explain(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+    fn explain(&self, out: &mut dyn fmt::Write, timeline: &Timeline) -> fmt::Result {
         if let Some(error) = &self.malformed {
             writeln!(out, "not checked: {error}")?;
         }
@@ -161,9 +165,15 @@ impl Report {
             writeln!(out, "INTERNAL ERROR of the checker, please report it: {first}")?;
         }
         if let Some(first) = self.violations.first() {
-            first.explain(out)?;
+            first.explain(out, timeline)?;
         }
-        if let Some(key) = self.undecided.first() {
+        if !self.violations.is_empty() && !self.undecided.is_empty() {
+            writeln!(
+                out,
+                "{} more keys were skipped, because the verdict is known",
+                self.undecided.len()
+            )?;
+        } else if let Some(key) = self.undecided.first() {
             let key = shortened(&format!("{key:?}"));
             writeln!(
                 out,
@@ -174,7 +184,7 @@ impl Report {
         if self.violations.len() > 1 {
             writeln!(out, "next: --json shows all {} violated keys", self.violations.len())
         } else if !self.undecided.is_empty() && self.verdict == Verdict::Unknown {
-            writeln!(out, "next: try again with a larger --budget or --budget-steps")
+            writeln!(out, "next: {ADVICE}")
         } else {
             Ok(())
         }
@@ -183,10 +193,17 @@ impl Report {
 
 impl fmt::Display for Report {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.write(out, &Timeline::default())
+    }
+}
+
+impl Report {
+    pub(crate) fn write(&self, out: &mut dyn fmt::Write, timeline: &Timeline) -> fmt::Result {
         if let Some(name) = &self.name {
             writeln!(out, "history:    {}", shortened(&format!("{name:?}")))?;
         }
-        let Self { model, keys, processes, faults, .. } = self;
+        let Self { model, keys, processes, .. } = self;
+        let faults = self.faults.max(timeline.faults.len());
         writeln!(out, "model:      {model}; keys {keys}, processes {processes}, faults {faults}")?;
         let Operations { ok, failed, unknown } = self.operations;
         writeln!(out, "operations: {ok} ok, {failed} failed, {unknown} of unknown outcome")?;
@@ -199,7 +216,7 @@ impl fmt::Display for Report {
         if self.verdict == Verdict::Holds && self.witness.len() == *keys {
             writeln!(out, "proof:      an order of the operations of every key, replayed")?;
         }
-        self.explain(out)
+        self.explain(out, timeline)
     }
 }
 
@@ -214,18 +231,29 @@ impl fmt::Display for Verdict {
 }
 
 impl KeyViolation {
-    fn explain(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+    /// Returns false if no search has looked at the operations before the culprit.
+    pub(crate) fn has_ordered_prefix(&self) -> bool {
+        self.is_first || self.prefix > 0
+    }
+
+    fn explain(&self, out: &mut dyn fmt::Write, timeline: &Timeline) -> fmt::Result {
         let (key, count) = (shortened(&format!("{:?}", self.key)), self.prefix);
         writeln!(out)?;
-        writeln!(out, "key {key}: the first {count} completed operations have a legal order,")?;
-        if self.is_first {
-            writeln!(out, "but none that includes the next one to complete, marked > below.")?;
+        if self.has_ordered_prefix() {
+            writeln!(out, "key {key}: the first {count} completed operations have a legal order,")?;
+            if self.is_first {
+                writeln!(out, "but none that includes the next one to complete, marked > below.")?;
+            } else {
+                writeln!(out, "but none that includes all up to the one marked > below.")?;
+            }
+            match &self.last_write {
+                Some(write) => {
+                    writeln!(out, "The last write of one such order: {}", write.line(timeline))?
+                }
+                None => writeln!(out, "Nothing writes the key in one such order.")?,
+            }
         } else {
-            writeln!(out, "but none that includes all up to the one marked > below.")?;
-        }
-        match &self.last_write {
-            Some(write) => writeln!(out, "The last write of one such order: {write}")?,
-            None => writeln!(out, "Nothing writes the key in one such order.")?,
+            writeln!(out, "key {key}: no legal order includes the operation marked > below.")?;
         }
         let (who, less) = match (self.window.len(), self.is_minimal) {
             (1, _) => ("It alone has", ""),
@@ -235,11 +263,17 @@ impl KeyViolation {
         writeln!(out, "{who} no valid order, regardless of other writes{less}:")?;
         writeln!(out)?;
         let is_culprit = |view: &OperationView| view.index == self.culprit.index;
-        // The last ones, and the culprit, which may have been invoked before them.
+        // The last ones before the culprit completed, and the culprit, which may have been invoked before them.
+        let has_begun = |view: &OperationView| {
+            self.culprit.completed_ns.is_none_or(|end| view.invoked_ns <= end)
+        };
+        let end = self.window.partition_point(has_begun).max(WINDOW_LINES_MAX);
         let skipped = self.window.len().saturating_sub(WINDOW_LINES_MAX);
-        let shown = |(place, view): &(usize, &OperationView)| *place >= skipped || is_culprit(view);
+        let shown = |(place, view): &(usize, &OperationView)| {
+            (end - WINDOW_LINES_MAX..end).contains(place) || is_culprit(view)
+        };
         for (_, view) in self.window.iter().enumerate().filter(shown) {
-            writeln!(out, "{} {view}", if is_culprit(view) { '>' } else { ' ' })?;
+            writeln!(out, "{} {}", if is_culprit(view) { '>' } else { ' ' }, view.line(timeline))?;
         }
         if skipped > 0 {
             writeln!(out, "next: --json shows all {} of them", self.window.len())?;
@@ -248,18 +282,18 @@ impl KeyViolation {
     }
 }
 
-impl fmt::Display for OperationView {
-    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+impl OperationView {
+    fn line(&self, timeline: &Timeline) -> String {
         let (operation, result) = (shortened(&self.operation), shortened(&self.result));
-        let end = self.completed_ns.map_or_else(|| "...".to_owned(), milliseconds);
-        let (start, process) = (milliseconds(self.invoked_ns), self.process);
-        write!(out, "process {process}: {operation} => {result} [{start} - {end} ms]")
+        let period = timeline.period(self.invoked_ns, self.completed_ns);
+        format!("{}: {operation} => {result} {period}", timeline.client(self.process))
     }
 }
 
-/// Milliseconds with all digits, without floating point.
-fn milliseconds(ns: u64) -> String {
-    format!("{}.{:06}", ns / 1_000_000, ns % 1_000_000)
+impl fmt::Display for OperationView {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        out.write_str(&self.line(&Timeline::default()))
+    }
 }
 
 pub(crate) fn shortened(text: &str) -> String {

@@ -20,14 +20,18 @@ use crate::object::{
     Call, Counter, CounterAction, GrowSet, LastRead, Mutex, MutexAction, Object, PENDING, Presence,
     PresenceAction, Queue, QueueAction, Registers, Removal, SetAction, StringAction, Text, Typed,
     TypedAction, by_value, conflict, conflict_of, conflict_of_groups, counter, crowd,
-    decide_element, decide_part, grow_set, observed, queue_reason, read_window, search,
-    silent_part, with_rest,
+    decide_element, decide_part, grow_set, observed, prefixes, queue_reason, read_window, search,
+    silent_part, stale_read, with_rest,
 };
 use crate::report::shortened;
 use crate::sort;
+use crate::timeline::Timeline;
 
 /// Steps of each search for a window beyond one for each call.
 const WINDOW_STEPS_MAX: u64 = 20_000;
+
+/// In a longer history, reducing the proof of a stale read would cost far more than finding it.
+const REDUCED_CALLS_MAX: usize = 64;
 
 /// Limit of the calls of a window in the text form.
 const WINDOW_LINES_MAX: usize = 8;
@@ -66,6 +70,8 @@ const ELEMENTS_MAX: usize = 10;
 /// Limit of the elements of one kind that are listed for a larger set.
 const TELLING_MAX: usize = 2;
 
+const GENERAL_REASON: &str = "No order of the other operations explains this result";
+
 /// The meaning of leaving a call out.
 const FORGOTTEN: [&str; 2] = ["regardless of other operations", "there is one"];
 
@@ -93,9 +99,8 @@ pub struct CallView {
 }
 
 /// The limits of a question about a few calls.
-fn limited(options: &Options) -> Options {
-    let steps = options.budget_steps.map_or(WINDOW_STEPS_MAX, |steps| steps.min(WINDOW_STEPS_MAX));
-    Options { budget_steps: Some(steps), ..options.clone() }
+pub(crate) fn limited(options: &Options) -> Options {
+    options.with_steps_max(WINDOW_STEPS_MAX)
 }
 
 /// The window of a lock: the calls that took it more often than it was given back meanwhile, or the
@@ -138,7 +143,10 @@ fn until<A: Clone>(calls: &[Call<A>], end: u32) -> Vec<Call<A>> {
 pub(crate) fn of_registers(record: &RegisterRecord, options: &Options) -> ObjectWindow {
     let RegisterRecord { names, calls } = record;
     let object = Registers(names.len());
-    let bad = by_search(&object, calls, options);
+    let bad = match stale_read(names.len(), calls).filter(|_| calls.len() > REDUCED_CALLS_MAX) {
+        Some(places) => Bad { places, is_minimal: false },
+        None => by_search(&object, calls, options),
+    };
     let texts = names.iter().map(String::as_str).collect();
     ObjectWindow::new(&object, &names.join(" "), calls, &texts, bad)
 }
@@ -150,7 +158,7 @@ fn by_search<O: Object>(object: &O, calls: &[Call<O::Action>], options: &Options
 /// The window of a string.
 pub(crate) fn of_text(name: &str, calls: &[Call<StringAction>], options: &Options) -> ObjectWindow {
     let bad = conflict(&Text, calls, &options.stop, |part| {
-        observed::decide(part).unwrap_or_else(|| search(&Text, part, &limited(options)))
+        observed::decide(part).unwrap_or_else(|| prefixes::decide(part, &limited(options)))
     });
     let window = ObjectWindow::new(&Text, name, calls, &Names::default(), bad);
     ObjectWindow { positions: LINES, ..window }
@@ -316,7 +324,7 @@ pub(crate) fn of_counter(calls: &[Call<CounterAction>]) -> Option<ObjectWindow> 
 }
 
 impl ObjectWindow {
-    fn new<O: Object>(
+    pub(crate) fn new<O: Object>(
         object: &O,
         name: &str,
         calls: &[Call<O::Action>],
@@ -344,15 +352,33 @@ impl ObjectWindow {
     /// With the sentence that is true of whatever calls exclude each other.
     fn with_general_reason(mut self) -> Self {
         let culprit = self.calls.iter().find(|call| Some(call.index) == self.culprit);
-        self.why = culprit.map_or_else(String::new, |call| {
-            format!("No order of the other operations explains this result: {call}.")
-        });
+        self.why = culprit.map_or_else(String::new, |call| format!("{GENERAL_REASON}: {call}."));
         self
     }
 }
 
 impl fmt::Display for ObjectWindow {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.write(out, &Timeline::default())
+    }
+}
+
+impl ObjectWindow {
+    /// A call with its client and its times, or else its positions.
+    pub(crate) fn line(&self, call: &CallView, timeline: &Timeline) -> String {
+        let period = timeline.period_at(call.index, call.completed).unwrap_or_else(|| {
+            let end = call.completed.map_or_else(|| "...".to_owned(), |end| end.to_string());
+            format!("[{} {} - {end}]", self.positions, call.index)
+        });
+        format!("{} {period}", call.text(timeline))
+    }
+
+    /// The reason, if it is one of those that only some types have.
+    pub(crate) fn special_reason(&self) -> Option<&str> {
+        Some(self.why.as_str()).filter(|why| !why.is_empty() && !why.starts_with(GENERAL_REASON))
+    }
+
+    pub(crate) fn write(&self, out: &mut dyn fmt::Write, timeline: &Timeline) -> fmt::Result {
         let name = shortened(&self.name);
         let ([others, less], culprit) = (self.meaning, self.culprit);
         let has = if self.calls.len() == 1 { "this one has" } else { "these have" };
@@ -367,9 +393,7 @@ impl fmt::Display for ObjectWindow {
             |(place, call): &(usize, &CallView)| *place >= skipped || culprit == Some(call.index);
         for (_, call) in self.calls.iter().enumerate().filter(is_shown) {
             let mark = if culprit == Some(call.index) { '>' } else { ' ' };
-            let end = call.completed.map_or_else(|| "...".to_owned(), |end| end.to_string());
-            let positions = self.positions;
-            writeln!(out, "          {mark} {call} [{positions} {} - {end}]", call.index)?;
+            writeln!(out, "          {mark} {}", self.line(call, timeline))?;
         }
         if skipped > 0 {
             writeln!(out, "            and {skipped} before; --json shows all of them")?;
@@ -378,16 +402,18 @@ impl fmt::Display for ObjectWindow {
     }
 }
 
+impl CallView {
+    fn text(&self, timeline: &Timeline) -> String {
+        let client =
+            self.process.map(|process| timeline.client(process) + ": ").unwrap_or_default();
+        let arrow = if self.result.is_empty() { "" } else { " => " };
+        format!("{client}{}{arrow}{}", shortened(&self.operation), shortened(&self.result))
+    }
+}
+
 impl fmt::Display for CallView {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        if let Some(process) = self.process {
-            write!(out, "process {process}: ")?;
-        }
-        write!(out, "{}", shortened(&self.operation))?;
-        match &self.result[..] {
-            "" => Ok(()),
-            result => write!(out, " => {}", shortened(result)),
-        }
+        out.write_str(&self.text(&Timeline::default()))
     }
 }
 

@@ -18,7 +18,7 @@ const GOOD: &str = r#"{"version":1,"model":"kv","name":"smoke"}
 {"index":5,"time_ns":6,"process":1,"type":"ok","f":"get","ops":[{"op":"get","key":"k","value":"a","version":1}]}
 "#;
 
-fn run(arguments: &[&str], input: &str) -> Output {
+pub(crate) fn run(arguments: &[&str], input: &str) -> Output {
     let mut child = Command::new(env!("CARGO_BIN_EXE_kv-check"))
         .args(arguments)
         .stdin(Stdio::piped())
@@ -32,7 +32,7 @@ fn run(arguments: &[&str], input: &str) -> Output {
 }
 
 #[track_caller]
-fn expect(arguments: &[&str], input: &str, code: i32, part: &str) {
+pub(crate) fn expect(arguments: &[&str], input: &str, code: i32, part: &str) {
     let output = run(arguments, input);
     let out = String::from_utf8_lossy(&output.stdout);
     let err = String::from_utf8_lossy(&output.stderr);

@@ -228,7 +228,7 @@ fn a_spent_budget_is_not_a_verdict() {
     // One value twice: otherwise nothing need be searched.
     let script = "1 put k a\n 2 put k b\n 3 put k a\n 4 put k c\n 5 put k d\n
                   1 ok put k a\n 2 ok put k b\n 3 ok put k a\n 4 ok put k c\n 5 ok put k d\n
-                  1 get k\n 1 ok get k a\n 1 get k\n 1 ok get k b";
+                  1 get k\n 2 get k\n 1 ok get k a\n 2 ok get k b";
     let history = history(script);
     assert_eq!(check(&history).verdict, Verdict::Violated);
     let nothing = Options { budget_steps: Some(0), ..Options::default() };

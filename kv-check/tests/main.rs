@@ -6,11 +6,15 @@
 mod broken;
 mod brute_force;
 mod cli;
+mod custom;
+mod formats;
 mod golden;
 mod large;
 mod objects;
 mod page;
 mod parsing;
+mod recorders;
+mod rows;
 mod support;
 mod transactions;
 mod values;

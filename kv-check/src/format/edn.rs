@@ -30,15 +30,6 @@ pub(super) enum Edn<'t> {
     Map(Vec<(Self, Self)>),
 }
 
-impl<'t> Edn<'t> {
-    /// The value of a key of a map.
-    pub(super) fn get(&self, key: &str) -> Option<&Self> {
-        let Self::Map(entries) = self else { return None };
-        let is_key = |name: &Self| matches!(name, Self::Keyword(name) if *name == key);
-        entries.iter().find(|(name, _)| is_key(name)).map(|(_, value)| value)
-    }
-}
-
 /// The value as it was written, except for commas, tags and the kind of a sequence.
 impl fmt::Display for Edn<'_> {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {

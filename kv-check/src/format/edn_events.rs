@@ -9,16 +9,16 @@
 //! {"process": 0, "type": "invoke", "f": "txn", "value": [["append", 1, 2]]}
 //! ```
 //!
-//! Real time is the order of the text. Events of the nemesis are left out. Other keys have no
-//! meaning here.
+//! Real time is the order of the text, unless the events [contradict](super::order) it.
 
 use super::edn::{Edn, Reader};
 use super::event_lines::Lines;
 use super::events::{At, KINDS, kind_of};
 use crate::history::EventKind;
 use crate::parse::ParseError;
+use crate::timeline::Time;
 
-/// An event of a client.
+/// An event of a client or of the nemesis.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct EdnEvent<'t> {
     /// Line where it begins, from 1.
@@ -39,7 +39,17 @@ pub(super) struct EdnEvent<'t> {
     pub(super) value: Edn<'t>,
     /// True if the event has a value, even `nil`.
     pub(super) has_value: bool,
+    /// True for an event of the nemesis.
+    pub(super) is_fault: bool,
+    pub(super) time: Option<Time>,
+    /// The `:index`.
+    pub(super) recorded_index: Option<i64>,
+    /// The names of the fields that were not used.
+    pub(super) other_fields: Vec<&'t str>,
 }
+
+/// Fields in which Jepsen and its tests describe errors and servers.
+const COMMENT_FIELDS: [&str; 4] = ["error", "exception", "node", "debug"];
 
 /// An event without content.
 pub(super) const NOTHING: EdnEvent<'_> = EdnEvent {
@@ -52,6 +62,10 @@ pub(super) const NOTHING: EdnEvent<'_> = EdnEvent {
     key: None,
     value: Edn::Nil,
     has_value: false,
+    is_fault: false,
+    time: None,
+    recorded_index: None,
+    other_fields: Vec::new(),
 };
 
 /// An event that is not understood.
@@ -64,35 +78,53 @@ pub(super) struct Missed {
 }
 
 impl<'t> EdnEvent<'t> {
-    /// Takes over the entries of a map. Returns true if it is the event of a client.
-    fn fill(&mut self, entries: Vec<(Edn<'t>, Edn<'t>)>) -> Result<bool, ParseError> {
-        let (mut kind, mut f) = (None, None);
-        for (key, found) in entries {
-            let (Edn::Keyword(key) | Edn::Text(key)) = key else { continue };
-            match (key, found) {
-                ("process", Edn::Keyword("nemesis") | Edn::Text("nemesis")) => return Ok(false),
+    /// Takes over the entries of a map, except those that the user has named.
+    fn fill(
+        &mut self,
+        entries: Vec<(Edn<'t>, Edn<'t>)>,
+        ignored: &[String],
+    ) -> Result<(), ParseError> {
+        let mut kind = None;
+        for (name, found) in entries {
+            let (Edn::Keyword(name) | Edn::Text(name)) = name else { continue };
+            match (name, found) {
+                _ if ignored.iter().any(|ignored| ignored == name) => {}
+                ("process", Edn::Keyword("nemesis") | Edn::Text("nemesis")) => self.is_fault = true,
                 ("process", Edn::Number(process)) => {
                     let process = u64::try_from(process);
                     let expected = |_| self.expected("a :process that is not negative");
                     self.process = Some(process.map_err(expected)?);
                 }
-                ("process", Edn::Nil) => {}
+                ("value", found) => (self.value, self.has_value) = (found, true),
+                (_, Edn::Nil) => {}
                 ("process", _) => {
                     return Err(self.expected("a :process with a number, or :nemesis"));
                 }
                 ("type", Edn::Keyword(found) | Edn::Text(found)) => kind = Some(found),
-                ("f", Edn::Keyword(found) | Edn::Text(found)) => f = Some(found),
-                ("value", found) => (self.value, self.has_value) = (found, true),
-                _ => {}
+                ("f", Edn::Keyword(found) | Edn::Text(found)) => self.f = found,
+                ("key", found) => self.key = Some(found),
+                ("index", Edn::Number(index)) => self.recorded_index = Some(index),
+                ("time" | "time_ns" | "timestamp", found) if self.time.is_none() => {
+                    self.time = match found {
+                        Edn::Number(number) => Some(Time::of_integer(number)),
+                        Edn::Text(text) | Edn::Symbol(text) => Time::parse(text),
+                        _ => None,
+                    };
+                    self.other_fields.extend(self.time.is_none().then_some(name));
+                }
+                _ if COMMENT_FIELDS.contains(&name) => {}
+                _ => self.other_fields.push(name),
             }
+        }
+        if self.is_fault {
+            return Ok(());
         }
         let Some(kind) = kind else {
             return Err(self.expected("a :type with a keyword"));
         };
-        self.f = f.unwrap_or("");
         let other = || self.expected(&format!("a :type of {KINDS}; found :{kind}"));
         self.kind = kind_of(kind).ok_or_else(other)?;
-        Ok(true)
+        Ok(())
     }
 
     /// An error at the beginning of the event.
@@ -120,18 +152,10 @@ pub(super) enum EdnEvents<'t> {
 }
 
 impl<'t> EdnEvents<'t> {
-    pub(super) fn new(text: &'t str) -> Self {
+    pub(super) fn new(text: &'t str, ignored_fields: &'t [String]) -> Self {
         match Lines::of(text) {
             Some(lines) => Self::Lines(lines),
-            None => Self::Maps(Maps::new(text)),
-        }
-    }
-
-    /// Number of events that were read, including those of the nemesis.
-    pub(super) fn seen(&self) -> usize {
-        match self {
-            Self::Maps(maps) => maps.count,
-            Self::Lines(lines) => lines.count,
+            None => Self::Maps(Maps::new(text, ignored_fields)),
         }
     }
 }
@@ -166,6 +190,7 @@ pub(super) fn keys_of_json(text: &str) -> Option<Vec<&str>> {
 #[derive(Debug)]
 pub(super) struct Maps<'t> {
     text: &'t str,
+    ignored_fields: &'t [String],
     reader: Reader<'t>,
     is_json: bool,
     /// True if the events are in a vector or a list that is still to be left.
@@ -178,18 +203,27 @@ pub(super) struct Maps<'t> {
 }
 
 impl<'t> Maps<'t> {
-    fn new(text: &'t str) -> Self {
+    fn new(text: &'t str, ignored_fields: &'t [String]) -> Self {
         let is_json = keys_of_json(text).is_some();
         let mut reader = if is_json { Reader::json(text) } else { Reader::new(text) };
         let is_inside = reader.enter();
-        Self { text, reader, is_json, is_inside, is_done: false, count: 0, line: (0, 1, 0) }
+        Self {
+            text,
+            ignored_fields,
+            reader,
+            is_json,
+            is_inside,
+            is_done: false,
+            count: 0,
+            line: (0, 1, 0),
+        }
     }
 
     /// Line and column of a place that is not before the last one that was asked for.
     fn position(&mut self, at: usize) -> (usize, usize) {
         let (from, line, begin) = self.line;
         let between = &self.text.as_bytes()[from..at];
-        let count = between.iter().filter(|byte| **byte == b'\n').count();
+        let count = memchr::memchr_iter(b'\n', between).count();
         let last = between.iter().rposition(|byte| *byte == b'\n');
         let begin = last.map_or(begin, |last| from + last + 1);
         self.line = (at, line + count, begin);
@@ -219,9 +253,9 @@ impl<'t> Maps<'t> {
         Missed { error, process: None }
     }
 
-    /// The next event of a client; none at the end.
+    /// The next event; none at the end.
     fn read(&mut self) -> Result<Option<EdnEvent<'t>>, Missed> {
-        while !self.is_at_end().map_err(|error| self.end(error))? {
+        if !self.is_at_end().map_err(|error| self.end(error))? {
             let begin = self.reader.skip_space();
             let (line, column) = self.position(begin);
             let mut event = EdnEvent { line, column, index: self.count, ..NOTHING };
@@ -229,11 +263,11 @@ impl<'t> Maps<'t> {
             let Edn::Map(entries) = self.reader.value().map_err(|error| self.end(error))? else {
                 return Err(Missed { error: event.expected("an event"), process: None });
             };
-            match event.fill(entries) {
-                Ok(false) => continue,
-                Ok(true) if self.is_json => name_operations(&mut event.value, false),
-                Ok(true) => {}
-                Err(error) => return Err(Missed { error, process: event.process }),
+            if let Err(error) = event.fill(entries, self.ignored_fields) {
+                return Err(Missed { error, process: event.process });
+            }
+            if self.is_json {
+                name_operations(&mut event.value, false);
             }
             return Ok(Some(event));
         }
@@ -242,7 +276,7 @@ impl<'t> Maps<'t> {
 }
 
 /// Makes keywords of the names of operations, which are texts in JSON: `["append", 1, 2]`.
-fn name_operations(value: &mut Edn<'_>, is_inside: bool) {
+pub(super) fn name_operations(value: &mut Edn<'_>, is_inside: bool) {
     let Edn::Sequence(parts) = value else { return };
     match parts.first_mut() {
         Some(name @ Edn::Text("r" | "w" | "append" | "read" | "write")) if is_inside => {

@@ -27,7 +27,7 @@ pub(super) struct Lines<'t> {
     lines: Enumerate<str::Lines<'t>>,
     is_log: bool,
     /// Number of events that were read.
-    pub(super) count: usize,
+    count: usize,
 }
 
 /// The words of an event: the process, the type, the name of the operation, and the rest.
@@ -71,8 +71,9 @@ impl<'t> Words<'t> {
 
 /// The event part of a line from the logger of events.
 fn logged(line: &str) -> Option<&str> {
-    let (_, rest) = line.split_once(LOGGER)?;
-    let rest = rest.trim_start();
+    // A search for a byte starts much faster than one for a text.
+    let mut starts = memchr::memchr_iter(b'j', line.as_bytes());
+    let rest = starts.find_map(|start| line[start..].strip_prefix(LOGGER))?.trim_start();
     Some(rest.strip_prefix([':', '-']).unwrap_or(rest))
 }
 
@@ -123,13 +124,13 @@ impl<'t> Lines<'t> {
         is_it.then(|| Self { lines: text.lines().enumerate(), is_log, count: 0 })
     }
 
-    /// The event in a line; none if the line does not concern a client.
+    /// The event in a line, if it has one.
     fn event(&mut self, number: usize, line: &'t str) -> Result<Option<EdnEvent<'t>>, Missed> {
         let missed = |process: Option<u64>| move |error: ParseError| Missed { error, process };
-        let words = match (self.is_log, logged(line)) {
+        let words = match (self.is_log, logged(line).map(Words::of)) {
             _ if line.trim().is_empty() => return Ok(None),
             (false, _) => Words::of(line),
-            (true, Some(rest)) if Words::of(rest).is_event() => Words::of(rest),
+            (true, Some(words)) if words.is_event() => words,
             (true, _) if !tells_of_event(line) => return Ok(None),
             (true, _) => {
                 let what = "expected a line like 'INFO jepsen.util - 0 :invoke :read nil'";
@@ -139,7 +140,8 @@ impl<'t> Lines<'t> {
         let index = self.count;
         self.count += 1;
         if words.is_of_nemesis() {
-            return Ok(None);
+            let f = words.f.trim_start_matches(':');
+            return Ok(Some(EdnEvent { line: number, index, f, is_fault: true, ..NOTHING }));
         }
         let process = words.process.parse().map_err(|_| {
             let what = format!("expected the number of a process; found {}", words.process);

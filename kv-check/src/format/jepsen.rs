@@ -14,8 +14,9 @@
 //! a doubt, because a lost write looks the same. In all of them, `:info` is an outcome that is
 //! unknown for ever.
 
-use std::collections::HashMap;
 use std::collections::hash_map::Entry;
+
+use rustc_hash::FxHashMap;
 
 use super::edn::Edn;
 use super::edn_events::EdnEvent;
@@ -26,6 +27,7 @@ use super::txn_events::name_of;
 use crate::history::{Event, EventKind, Expect, History, MicroOp, Model, Observed, Process};
 use crate::operation;
 use crate::parse::ParseError;
+use crate::timeline::Timeline;
 
 /// The name of a register that has no key.
 const KEY: &str = "register";
@@ -35,6 +37,8 @@ const KEY: &str = "register";
 pub(super) struct Meaning<'r> {
     /// True if it is a log of the first versions.
     pub(super) is_old_log: bool,
+    /// True if a read of `nil` always means that the register was empty.
+    pub(super) nil_is_absent: bool,
     /// True if there may be a `cas`.
     pub(super) has_cas: bool,
     /// First value of the registers, if they have one.
@@ -50,8 +54,9 @@ pub(super) fn read(
     let mut registers = Registers {
         meaning,
         events: Vec::new(),
-        clients: HashMap::new(),
-        keys: HashMap::new(),
+        positions: Vec::new(),
+        clients: FxHashMap::default(),
+        keys: FxHashMap::default(),
         late: Vec::new(),
     };
     source.give(&mut registers, account);
@@ -60,10 +65,11 @@ pub(super) fn read(
         let reads = if count == 1 { "read" } else { "reads" };
         account.doubt(format!(
             "{count} {reads} found nil after a value was written (line {first}): either the write was lost, \
-             or nil means that the result is unknown"
+             or nil means that the result is unknown. If nil means absent, pass --nil-is-absent"
         ));
     }
-    registers.finish()
+    account.remarks.timeline.renumber(&registers.positions);
+    registers.finish(&account.remarks.timeline)
 }
 
 /// Registers in the making.
@@ -71,9 +77,11 @@ struct Registers<'r> {
     meaning: Meaning<'r>,
     /// Each event with its line.
     events: Vec<(usize, Process, EventKind, MicroOp)>,
-    clients: HashMap<u64, Client>,
+    /// The position of each among all events.
+    positions: Vec<u64>,
+    clients: FxHashMap<u64, Client>,
     /// For each key, true if it certainly held a value by now.
-    keys: HashMap<String, bool>,
+    keys: FxHashMap<String, bool>,
     /// The lines of reads that found nothing where something had been.
     late: Vec<usize>,
 }
@@ -137,6 +145,7 @@ impl<'t> Taker<'t> for Registers<'_> {
         if let Some(client) = self.clients.get_mut(&process) {
             client.state = state;
         }
+        self.positions.push(event.index as u64);
         self.events.push((event.line, Process::Client(number), kind, op));
         Ok(())
     }
@@ -149,6 +158,7 @@ impl<'t> Taker<'t> for Registers<'_> {
         // Numbers that no history has, as they count down from the greatest.
         (client.state, client.number) =
             (State::Idle, u64::MAX - 1 - count - self.events.len() as u64);
+        self.positions.push(self.positions.last().copied().unwrap_or(0));
         self.events.push((1, number, EventKind::Info, asked));
     }
 }
@@ -182,7 +192,10 @@ impl Registers<'_> {
                 client.number
             }
         };
-        self.keys.entry(op.key().to_owned()).or_default();
+        if !self.keys.contains_key(op.key()) {
+            self.keys.insert(op.key().to_owned(), false);
+        }
+        self.positions.push(event.index as u64);
         self.events.push((event.line, Process::Client(number), EventKind::Invoke, op));
         Ok(())
     }
@@ -194,11 +207,19 @@ impl Registers<'_> {
             None => KEY.to_owned(),
         };
         match (event.f, &event.value) {
-            ("read", _) => Ok(MicroOp::get(&key)),
-            ("write", value) => Ok(MicroOp::put(&key, &written(event, value)?)),
+            ("read", _) => Ok(MicroOp::Get { key, value: Observed::NotReported, version: None }),
+            ("write", value) => {
+                Ok(MicroOp::Put { key, value: written(event, value)?, version: None })
+            }
             ("cas", Edn::Sequence(pair)) if self.meaning.has_cas && pair.len() == 2 => {
                 let [from, to] = [&pair[0], &pair[1]].map(|value| written(event, value));
-                Ok(MicroOp::cas(&key, Expect::Value(from?), &to?))
+                Ok(MicroOp::Cas {
+                    key,
+                    expect: Expect::Value(from?),
+                    value: to?,
+                    applied: None,
+                    version: None,
+                })
             }
             ("cas", _) if self.meaning.has_cas => Err(event.expected("a :value like [0 1]")),
             (other, _) => {
@@ -221,7 +242,7 @@ impl Registers<'_> {
                 Edn::Nil if !event.has_value => {
                     return Err(event.expected("a :value that was read, or nil"));
                 }
-                Edn::Nil if is_late && !self.meaning.is_old_log => Observed::NotReported,
+                Edn::Nil if is_late && !self.meaning.nil_is_absent => Observed::NotReported,
                 Edn::Nil => Observed::Absent,
                 value => Observed::Value(written(event, value)?),
             };
@@ -234,7 +255,7 @@ impl Registers<'_> {
         Ok(with_outcome(asked, true))
     }
 
-    fn finish(self) -> Result<History, ParseError> {
+    fn finish(self, timeline: &Timeline) -> Result<History, ParseError> {
         let mut history = History::new(Model::Register);
         let mut lines = Vec::with_capacity(self.events.len());
         if let Some(initial) = self.meaning.initial {
@@ -243,14 +264,17 @@ impl Registers<'_> {
             for key in keys {
                 for kind in [EventKind::Invoke, EventKind::Ok] {
                     let first = vec![MicroOp::put(key, initial)];
-                    history.push(lines.len() as u64, Process::Client(u64::MAX), kind, first);
+                    history.push(0, Process::Client(u64::MAX), kind, first);
                     lines.push(1);
                 }
             }
             history.events.iter_mut().for_each(Event::make_initial);
         }
-        for (line, process, kind, op) in self.events {
-            history.push(lines.len() as u64, process, kind, vec![op]);
+        history.events.reserve(self.events.len());
+        let mut time = 0;
+        for (position, (line, process, kind, op)) in (0..).zip(self.events) {
+            time = timeline.time(position).unwrap_or(lines.len() as u64).max(time);
+            history.push(time, process, kind, vec![op]);
             lines.push(line);
         }
         match operation::verify(&history) {

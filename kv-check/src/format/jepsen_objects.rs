@@ -33,7 +33,8 @@ pub(super) trait Meaning<'t> {
 /// The calls of one object in the making.
 struct Object<'t, M: Meaning<'t>> {
     meaning: M,
-    pairing: Pairing<u64, (&'t str, M::Action)>,
+    /// Each action with its name, and true if its argument is `false`.
+    pairing: Pairing<u64, ((&'t str, bool), M::Action)>,
 }
 
 /// All objects, each with its key; one that has none, if there are no keys.
@@ -68,12 +69,18 @@ impl<'t, M: Meaning<'t>> Taker<'t> for Objects<'t, M> {
         match event.kind {
             EventKind::Invoke => {
                 let action = meaning.asks(event)?;
-                pairing.invoke(event.at(), process, (event.f, action))
+                let has_false = event.value == Edn::Symbol("false");
+                pairing.invoke(event.at(), process, ((event.f, has_false), action))
             }
             EventKind::Ok => {
-                let (asked, action) = pairing.complete(event.at(), process)?;
+                let ((asked, has_false), action) = pairing.complete(event.at(), process)?;
                 if *asked != event.f {
                     return Err(event.expected(&format!("the end of a :{asked}")));
+                }
+                // These operations have no result, so a recorder can only mean that they failed.
+                let is_write = matches!(event.f, "acquire" | "release" | "add" | "enqueue");
+                if is_write && event.value == Edn::Symbol("false") && !*has_false {
+                    return Err(event.expected("the :type :fail for an operation without effect"));
                 }
                 meaning.found(action, event)
             }
@@ -104,7 +111,7 @@ pub(super) fn read<'t, M: Meaning<'t>>(
     source.give(&mut objects, account);
     let mut parts = Vec::new();
     for (name, Object { meaning, pairing }) in objects.objects {
-        let bare = |call: Call<(&str, M::Action)>| call.split(|(f, action)| (action, f)).0;
+        let bare = |call: Call<(_, M::Action)>| call.split(|(f, action)| (action, f)).0;
         let calls = pairing.finish().into_iter().map(bare).collect();
         let recorded = record(meaning, calls, account)?;
         if !source.has_keys() {
@@ -126,15 +133,26 @@ pub(super) fn read_mutex(
     source: &Source<'_>,
     account: &mut Account,
 ) -> Result<Recorded, ParseError> {
-    read(source, account, || Locks, |_, calls, _| Ok(Recorded::Mutex(calls)))
+    read(source, account, Locks::default, |locks, calls, account| {
+        if locks.has_values {
+            account.note(
+                "the values of :acquire and :release were ignored; name a lock in :key".to_owned(),
+            );
+        }
+        Ok(Recorded::Mutex(calls))
+    })
 }
 
-struct Locks;
+#[derive(Default)]
+struct Locks {
+    has_values: bool,
+}
 
 impl<'t> Meaning<'t> for Locks {
     type Action = MutexAction;
 
     fn asks(&mut self, event: &EdnEvent<'t>) -> Result<MutexAction, ParseError> {
+        self.has_values |= event.value != Edn::Nil;
         match event.f {
             "acquire" => Ok(MutexAction::Acquire),
             "release" => Ok(MutexAction::Release),

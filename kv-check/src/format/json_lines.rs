@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use super::remarks::Account;
 use crate::history::{Event, EventKind, History, MicroOp, Observed, Process};
 use crate::parse::ParseError;
+use crate::timeline::Timeline;
 
 /// Reads a history whose keys all start with the value `initial`, or else absent.
 pub(super) fn read(
@@ -13,8 +14,18 @@ pub(super) fn read(
     account: &mut Account,
 ) -> Result<History, ParseError> {
     let history: History = History::parse(without_torn_line(text, account))?;
+    account.remarks.timeline = Timeline::of(&history);
+    Ok(starting_with(history, initial, account))
+}
+
+/// Gives all keys their first value, or notes that they seem to have had one.
+pub(super) fn starting_with(
+    history: History,
+    initial: Option<&str>,
+    account: &mut Account,
+) -> History {
     if let Some(value) = initial {
-        return Ok(with_initial(history, value));
+        return with_initial(history, value);
     }
     if let Some(key) = unwritten_read(&history) {
         let key: String = crate::report::shortened(&format!("{key:?}"));
@@ -23,7 +34,7 @@ pub(super) fn read(
              their value with --initial"
         ));
     }
-    Ok(history)
+    history
 }
 
 /// A recorder that is killed leaves the start of a line. All that precedes it is a valid history, in which the calls

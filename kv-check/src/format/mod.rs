@@ -14,11 +14,13 @@ mod jepsen_objects;
 mod jepsen_queues;
 mod jepsen_values;
 mod json_lines;
+mod order;
 mod porcupine;
 mod reading;
 mod recorded;
 mod register_txns;
 mod remarks;
+mod rows;
 mod rule_events;
 mod session_bytes;
 mod sessions;
@@ -35,6 +37,8 @@ use crate::parse::ParseError;
 use reading::Kind;
 pub(crate) use recorded::{BankRecord, QueueRecord, Recorded, RegisterRecord, SetRecord};
 use remarks::Remarks;
+
+pub(crate) use rows::canonical;
 
 pub use reading::{HistoryFormat, Reading};
 pub use session_bytes::{is_cobra, is_dbcop, read_cobra, read_dbcop};
@@ -79,7 +83,7 @@ impl Format {
     pub fn detect(text: &str) -> Self {
         match Kind::of(text) {
             Kind::Known(format) => format,
-            Kind::Plume | Kind::Awdit => Self::JsonLines,
+            Kind::Plume | Kind::Awdit | Kind::Operations => Self::JsonLines,
         }
     }
 

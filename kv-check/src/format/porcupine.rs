@@ -1,92 +1,76 @@
-//! Strings by key, as in the tests of Porcupine: an event per line,
-//! `{:process 0, :type :ok, :f :get, :key "0", :value "x"}`.
+//! Strings by key, as in the tests of Porcupine: `{:process 0, :type :ok, :f :get, :key "0", :value "x"}`.
 //!
-//! A `get` of nothing reads the empty string. A process without an `:ok` is pending.
+//! A `get` of nothing reads the empty string. A process without a completion is pending.
 
 use std::collections::BTreeMap;
 
-use super::edn::{Edn, Reader};
-use super::events::{At, Pairing, at_line};
+use super::Recorded;
+use super::edn::Edn;
+use super::edn_events::EdnEvent;
+use super::events::Pairing;
 use super::remarks::Account;
+use super::source::{Source, Taker};
+use crate::history::EventKind;
 use crate::object::{Call, StringAction};
 use crate::parse::ParseError;
 
-/// The calls of each key, by key.
-type Strings = Vec<(String, Vec<Call<StringAction>>)>;
+/// Returns true if the first event of a client is in this format.
+pub(super) fn is_porcupine(source: &Source<'_>) -> bool {
+    let first = source.plain_events().next();
+    first.is_some_and(|first| first.key.is_some() && matches!(first.f, "get" | "put" | "append"))
+}
 
-pub(super) fn read(text: &str, account: &mut Account) -> Strings {
-    let mut pairing = Pairing::new();
-    for (number, line) in (1..).zip(text.lines()) {
-        if !line.trim().is_empty() {
-            account.take(read_line(number, line, &mut pairing));
-        }
-    }
-    let mut keys = BTreeMap::<_, Vec<_>>::new();
-    for call in pairing.finish() {
+pub(super) fn read(source: &Source<'_>, account: &mut Account) -> Recorded {
+    let mut strings = Strings(Pairing::new());
+    source.of_porcupine().give(&mut strings, account);
+    Recorded::Strings(by_key(strings.0.finish()))
+}
+
+/// The calls of each key, in the order of the keys.
+pub(super) fn by_key<A>(calls: Vec<Call<(&str, A)>>) -> Vec<(String, Vec<Call<A>>)> {
+    let mut keys: BTreeMap<&str, Vec<Call<A>>> = BTreeMap::new();
+    for call in calls {
         let (call, key) = call.split(|(key, action)| (action, key));
         keys.entry(key).or_default().push(call);
     }
-    keys.into_iter().collect()
+    keys.into_iter().map(|(key, calls)| (key.to_owned(), calls)).collect()
 }
 
-fn read_line(
-    number: usize,
-    line: &str,
-    pairing: &mut Pairing<i64, (String, StringAction)>,
-) -> Result<(), ParseError> {
-    let mut reader = Reader::new(line);
-    let event = reader.value().map_err(|error| ParseError { line: number, ..error })?;
-    if !reader.is_at_end() {
-        return Err(at_line(number, "expected one event per line".into()));
-    }
-    add(number, &event, pairing)
-}
+struct Strings<'t>(Pairing<u64, (&'t str, StringAction)>);
 
-fn add(
-    number: usize,
-    event: &Edn<'_>,
-    pairing: &mut Pairing<i64, (String, StringAction)>,
-) -> Result<(), ParseError> {
-    let expected = |what: &str| at_line(number, format!("expected {what}"));
-    let Some(Edn::Number(process)) = event.get("process") else {
-        return Err(expected("a :process with a number"));
-    };
-    let (Some(Edn::Keyword(kind)), Some(Edn::Keyword(f))) = (event.get("type"), event.get("f"))
-    else {
-        return Err(expected("a :type and an :f with keywords"));
-    };
-    let Some(Edn::Text(key)) = event.get("key") else {
-        return Err(expected("a :key with a string"));
-    };
-    let value = match event.get("value") {
-        Some(Edn::Text(value)) => Some((*value).to_owned()),
-        Some(Edn::Nil) | None => None,
-        Some(_) => return Err(expected("a :value with a string or nil")),
-    };
-    match *kind {
-        "invoke" => {
-            let action = match (*f, value) {
-                ("get", _) => StringAction::Get(None),
-                ("put", Some(value)) => StringAction::Put(value),
-                ("append", Some(value)) => StringAction::Append(value),
-                ("put" | "append", None) => return Err(expected("a :value with a string")),
-                _ => return Err(expected("an :f of :get, :put or :append")),
-            };
-            pairing.invoke(At::line(number), *process, ((*key).to_owned(), action))
-        }
-        "ok" => {
-            let (asked, action) = pairing.complete(At::line(number), *process)?;
-            if asked != key {
-                return Err(expected("the same :key as in the invocation"));
-            }
-            match (action, *f) {
-                (StringAction::Get(seen), "get") => *seen = Some(value.unwrap_or_default()),
+impl<'t> Taker<'t> for Strings<'t> {
+    fn take(&mut self, event: &EdnEvent<'t>) -> Result<(), ParseError> {
+        let process = event.client()?;
+        let value = match (event.kind, &event.value) {
+            (EventKind::Fail, _) => return self.0.fail(event.line, process),
+            (EventKind::Info, _) => return self.0.lose(event.line, process),
+            (_, Edn::Text(value)) => Some(*value),
+            (_, Edn::Nil) => None,
+            _ => return Err(event.expected("a :value with a string or nil")),
+        };
+        if event.kind == EventKind::Ok {
+            match (&mut self.0.complete(event.at(), process)?.1, event.f) {
+                (StringAction::Get(seen), "get") => *seen = Some(value.unwrap_or_default().into()),
                 (StringAction::Put(asked), "put") | (StringAction::Append(asked), "append")
-                    if value.as_ref().is_none_or(|value| value == asked) => {}
-                _ => return Err(expected("a completion that matches the invocation")),
+                    if value.is_none_or(|value| value == asked) => {}
+                _ => return Err(event.expected("a completion that matches the invocation")),
             }
-            Ok(())
+            return Ok(());
         }
-        _ => Err(expected("a :type of :invoke or :ok")),
+        let Some(Edn::Text(key)) = event.key else {
+            return Err(event.expected("a :key with a string"));
+        };
+        let action = match (event.f, value) {
+            ("get", _) => StringAction::Get(None),
+            ("put", Some(value)) => StringAction::Put(value.into()),
+            ("append", Some(value)) => StringAction::Append(value.into()),
+            ("put" | "append", None) => return Err(event.expected("a :value with a string")),
+            _ => return Err(event.expected("an :f of :get, :put or :append")),
+        };
+        self.0.invoke(event.at(), process, (key, action))
+    }
+
+    fn forget(&mut self, process: Option<u64>) {
+        process.into_iter().for_each(|process| self.0.forget(process));
     }
 }

@@ -1,10 +1,11 @@
 //! The content of a history that was read, whatever its format was.
 
-use crate::history::{EventKind, History};
+use crate::custom::Operation;
+use crate::history::{Event, EventKind, History, MicroOp, Observed};
 use crate::names::Names;
 use crate::object::{
-    Access, Call, CounterAction, MutexAction, PENDING, PresenceAction, QueueAction, SetAction,
-    Side, StringAction, TypedAction,
+    Access, Call, CounterAction, MutexAction, PENDING, PresenceAction, QueueAction, Removal,
+    SetAction, Side, StringAction, TypedAction,
 };
 use crate::transactions::{Balances, Case, Group, TxnHistory, TxnOutcome};
 
@@ -17,6 +18,8 @@ pub(crate) enum Recorded {
     Typed(Vec<Call<TypedAction>>),
     /// Strings by key.
     Strings(Vec<(String, Vec<Call<StringAction>>)>),
+    /// Operations for a custom model, by key.
+    Custom(Vec<(String, Vec<Call<Operation>>)>),
     /// One queue or stack.
     Queue(QueueRecord),
     /// The elements of a set, by name.
@@ -53,10 +56,11 @@ impl Recorded {
             Self::Keys(history) => history
                 .events
                 .iter()
-                .filter(|it| it.kind == EventKind::Ok && !it.is_initial())
+                .filter(|it| it.kind == EventKind::Ok && !it.is_initial() && !is_empty_read(it))
                 .count(),
             Self::Typed(calls) => completed(calls),
             Self::Strings(keys) => keys.iter().map(|(_, calls)| completed(calls)).sum(),
+            Self::Custom(keys) => keys.iter().map(|(_, calls)| completed(calls)).sum(),
             Self::Queue(record) => completed(&record.calls),
             Self::Elements(elements) => elements.iter().map(|(_, calls)| completed(calls)).sum(),
             Self::Mutex(calls) => completed(calls),
@@ -75,6 +79,52 @@ impl Recorded {
         })
     }
 
+    /// The number of successful operations whose result is missing, and so is not checked.
+    pub(super) fn unchecked_count(&self) -> usize {
+        fn count<A>(calls: &[Call<A>], is_unchecked: impl Fn(&A) -> bool) -> usize {
+            calls
+                .iter()
+                .filter(|call| call.completed != PENDING && is_unchecked(&call.action))
+                .count()
+        }
+        let lacks_result = |event: &&Event| match event.ops.first() {
+            Some(MicroOp::Get { value, .. }) => value.is_not_reported(),
+            Some(MicroOp::Cas { applied, version, .. }) => applied.is_none() && version.is_none(),
+            _ => false,
+        };
+        let lacks_read =
+            |accesses: &Vec<Access>| accesses.iter().any(|it| matches!(it, Access::Read(_, None)));
+        match self {
+            Self::Keys(history) => history
+                .events
+                .iter()
+                .filter(|event| event.kind == EventKind::Ok)
+                .filter(lacks_result)
+                .count(),
+            Self::Strings(keys) => keys
+                .iter()
+                .map(|(_, calls)| count(calls, |it| *it == StringAction::Get(None)))
+                .sum(),
+            Self::Queue(record) => {
+                count(&record.calls, |it| *it == QueueAction::Remove(Removal::Unknown))
+            }
+            Self::Elements(elements) => {
+                elements.iter().map(|(_, calls)| count(calls, |it| it.found.is_none())).sum()
+            }
+            Self::Set(record) => count(&record.calls, |it| *it == SetAction::Read(None)),
+            Self::Counter(calls) => count(calls, |it| *it == CounterAction::Read(None)),
+            Self::Registers(groups) => {
+                groups.iter().map(|group| count(&group.calls, lacks_read)).sum()
+            }
+            // The elements of an unordered queue have no results to lack.
+            Self::Apart(parts) => {
+                let whole = parts.iter().filter(|(_, part)| !matches!(part, Self::Elements(_)));
+                whole.map(|(_, part)| part.unchecked_count()).sum()
+            }
+            _ => 0,
+        }
+    }
+
     /// Returns true if a rule looks at reads, and there are none.
     pub(super) fn says_nothing(&self) -> bool {
         match self {
@@ -83,6 +133,10 @@ impl Recorded {
             _ => false,
         }
     }
+}
+
+fn is_empty_read(event: &Event) -> bool {
+    matches!(event.ops[..], [MicroOp::Get { value: Observed::NotReported, version: None, .. }])
 }
 
 /// The balances of a bank.

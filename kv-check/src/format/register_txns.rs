@@ -20,11 +20,14 @@ use crate::parse::ParseError;
 /// the search has less to do.
 pub(super) fn read_registers(
     source: &Source<'_>,
+    nil_is_absent: bool,
     account: &mut Account,
 ) -> Result<Recorded, ParseError> {
     read(source, account, Accesses::default, |registers, mut calls, account| {
         let names = registers.0.names();
-        doubt_late_nils(names.len(), &mut calls, account);
+        if !nil_is_absent {
+            doubt_late_nils(names.len(), &mut calls, account);
+        }
         Ok(Recorded::Registers(apart(names, calls)))
     })
 }
@@ -56,7 +59,7 @@ fn doubt_late_nils(registers: usize, calls: &mut [Call<Vec<Access>>], account: &
     if count > 0 {
         account.doubt(format!(
             "{count} reads found nil after a value was written (event {first}): either the write was lost, \
-             or nil means that the result is unknown"
+             or nil means that the result is unknown. If nil means absent, pass --nil-is-absent"
         ));
     }
 }

@@ -4,7 +4,9 @@
 //! the history is refused, unless the reader was told to leave them out. An event with two possible
 //! meanings is a doubt: the rest may hold without it, but the verdict is then unknown.
 
+use super::order::Observer;
 use crate::parse::ParseError;
+use crate::timeline::Timeline;
 
 /// Limit of the lines that are named as not understood.
 const LINES_MAX: usize = 5;
@@ -20,6 +22,7 @@ pub(crate) struct Remarks {
     pub(crate) is_timeless: bool,
     /// True if there was any event, be it one of the nemesis.
     pub(crate) has_events: bool,
+    pub(crate) timeline: Timeline,
 }
 
 /// The remarks of a reader in the making.
@@ -34,6 +37,9 @@ pub(super) struct Account {
     /// Number of events that are not understood.
     count: usize,
     pub(super) remarks: Remarks,
+    pub(super) order: Observer,
+    /// If several files are read as one text: the name of each, and the number of lines before it.
+    pub(super) files: Vec<(String, usize)>,
 }
 
 impl Account {
@@ -70,15 +76,23 @@ impl Account {
         self.remarks.notes.push(note);
     }
 
+    /// A line of the whole text as a line of its file, with that file's name if there are several.
+    pub(super) fn locate(&self, line: usize) -> (usize, String) {
+        match self.files.iter().rfind(|(_, before)| *before < line) {
+            Some((name, before)) => (line - before, format!("{} of {name}", line - before)),
+            None => (line, line.to_string()),
+        }
+    }
+
     /// The remarks, or the place of the first text that is not understood, with the number of
     /// further ones.
     pub(super) fn finish(mut self) -> Result<Remarks, ParseError> {
-        let Some(ParseError { line, column, expected }) = self.first else {
+        let Some(ParseError { line, column, expected }) = self.first.take() else {
             return Ok(self.remarks);
         };
         let (events, are) = if self.count == 1 { ("event", "is") } else { ("events", "are") };
         let more = if self.lines.len() == LINES_MAX { ", .." } else { "" };
-        let lines: Vec<_> = self.lines.iter().map(usize::to_string).collect();
+        let lines: Vec<_> = self.lines.iter().map(|line| self.locate(*line).1).collect();
         let (count, lines) = (self.count, format!("{}{more}", lines.join(", ")));
         if self.skips {
             let what =
@@ -87,6 +101,7 @@ impl Account {
             return Ok(self.remarks);
         }
         let what = format!("not checked, as {count} {events} {are} not understood (line {lines})");
+        let line = self.locate(line).0;
         Err(ParseError { line, column, expected: format!("{expected}; {what}") })
     }
 }

@@ -63,11 +63,12 @@ pub(super) fn read(
     let mut reading = Reading {
         keys,
         history: TxnHistory::new(),
-        position: 0,
+        positions: Vec::new(),
         open: BTreeMap::new(),
         name: String::new(),
     };
     source.give(&mut reading, account);
+    account.remarks.timeline.renumber(&reading.positions);
     let history = reading.finish()?;
     if let Some(first) = (keys == Keys::Registers).then(|| taken_for_first(&history)).flatten() {
         account.note(first);
@@ -106,8 +107,8 @@ fn index(version: Version) -> usize {
 struct Reading {
     keys: Keys,
     history: TxnHistory,
-    /// Number of events.
-    position: u32,
+    /// The position of each event of a client among all events.
+    positions: Vec<u64>,
     /// The open transaction of each process.
     open: BTreeMap<Option<u64>, Open>,
     /// Room for the name of a key or a value.
@@ -124,11 +125,9 @@ struct Open {
 
 impl<'t> Taker<'t> for Reading {
     fn take(&mut self, event: &EdnEvent<'t>) -> Result<(), ParseError> {
-        let position = self.position;
-        if position >= NEVER - 1 {
-            return Err(event.expected("fewer than 2^32 events"));
-        }
-        self.position += 1;
+        let position = u32::try_from(self.positions.len()).ok().filter(|it| *it < NEVER - 1);
+        let position = position.ok_or_else(|| event.expected("fewer than 2^32 events"))?;
+        self.positions.push(event.index as u64);
         match (event.f, self.keys) {
             ("txn" | "", _) | ("read" | "write", Keys::Registers) => {}
             _ => return Err(event.expected(&format!("an :f of :txn; found :{}", event.f))),
@@ -293,7 +292,7 @@ mod tests {
     #[test]
     fn keywords_symbols_numbers_and_texts_are_different_keys() {
         let text = "{:type :invoke, :value [:x x \"x\" 1 :1 :'x]}";
-        let event = EdnEvents::new(text).next().unwrap().unwrap();
+        let event = EdnEvents::new(text, &[]).next().unwrap().unwrap();
         let Edn::Sequence(keys) = &event.value else { panic!("{event:?}") };
         let names: Vec<_> = keys.iter().map(|key| name_of(&event, key).unwrap()).collect();
         assert_eq!(names, ["x", "'x", "\"x\"", "1", ":1", ":'x"]);

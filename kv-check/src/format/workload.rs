@@ -150,7 +150,7 @@ impl Workload {
     /// A register if no event shows the workload, or the text cannot be read, and also for a queue.
     #[must_use]
     pub fn recognize(text: &str) -> Self {
-        match Subject::of(&Source::new(text)) {
+        match Subject::of(&Source::new(text, &[])) {
             Subject::Known(workload) => workload,
             Subject::Queue | Subject::UnorderedQueue | Subject::Values => Self::CasRegister,
         }

@@ -31,7 +31,7 @@ use crate::budget::Options;
 use crate::history::{Expect, MicroOp, Observed};
 use crate::minimal::{Bad, minimal};
 use crate::operation::{Operation, Outcome};
-use crate::sort;
+use crate::{sort, stale};
 
 /// Steps of each search beyond one for each operation; conflicts are small, so few are needed.
 const STEPS_MAX: u64 = 5_000;
@@ -39,10 +39,23 @@ const STEPS_MAX: u64 = 5_000;
 /// Limit of the operations on the culprit's value that are examined first.
 const RELATED_MAX: usize = 4;
 
+/// The conflict of a stale read has all writes of its value. With more than these, it is not reduced.
+const STALE_WRITES_MAX: usize = 32;
+
 /// Finds a minimal conflict with the culprit, the one at whose completion the operations cease to
 /// have an order.
 pub(crate) fn conflict(operations: &[Operation<'_>], culprit: usize, options: &Options) -> Bad {
     let cut = operations[culprit].completed().map_or(usize::MAX, |completed| completed + 1);
+    let mut list = by_interest(operations, culprit);
+    if let Some(stale) =
+        stale::find(&stale::touches(operations, cut)).filter(|stale| stale.read == culprit)
+    {
+        let places = stale.conflict(&stale::touches(operations, usize::MAX));
+        if places.len() > STALE_WRITES_MAX {
+            return Bad { places, is_minimal: false };
+        }
+        list.retain(|place| places.binary_search(place).is_ok());
+    }
     let steps = options.budget_steps.map_or(STEPS_MAX, |steps| steps.min(STEPS_MAX));
     let options = Options { budget_steps: Some(steps), ..options.clone() };
     let rest = Rest::new(operations, cut);
@@ -59,7 +72,7 @@ pub(crate) fn conflict(operations: &[Operation<'_>], culprit: usize, options: &O
             Answer::Exhausted => None,
         }
     };
-    minimal(by_interest(operations, culprit), is_bad)
+    minimal(list, is_bad)
 }
 
 /// All operations: the culprit, some on the value that it speaks of, then those that completed

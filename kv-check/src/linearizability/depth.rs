@@ -9,6 +9,9 @@
 //! - *A choice.* The configuration is entered into the [`Memo`], and its moves are tried one by
 //!   one, those with the earliest completion first and those with open operations last.
 //!
+//! An operation that overlaps no other and reveals the value *cuts* the history: all orders reach the same
+//! configuration there, so the search never goes back beyond it.
+//!
 //! Nothing is recursive, so the depth of a history does not matter.
 
 use super::memo::{Config, Memo};
@@ -50,13 +53,27 @@ impl<'p> DepthFirst<'p> {
                 return Answer::Exhausted;
             }
             match self.advance(current).or_else(|| self.backtrack()) {
-                Some(next) => current = next,
+                Some(next) => {
+                    if self.is_cut(&next) {
+                        self.choices.clear();
+                        self.memo = Memo::default();
+                        self.walk.steps.let_go();
+                    }
+                    current = next;
+                }
                 // A chain that was not built because the budget ran out is not a proof.
                 None if self.walk.steps.is_spent() => return Answer::Exhausted,
                 None => return Answer::Impossible { reached: self.reached, shown: usize::MAX },
             }
         }
         Answer::Order(self.walk.order)
+    }
+
+    /// With an open operation used, another order could have saved it for later.
+    fn is_cut(&self, config: &Config) -> bool {
+        let last =
+            self.walk.order.last().filter(|_| !self.choices.is_empty() && config.used.is_empty());
+        last.is_some_and(|op| self.walk.problem.cuts[*op as usize])
     }
 
     /// Leaves `config` by its only move, or makes it a choice to be tried by [`Self::backtrack`].

@@ -22,8 +22,9 @@
 //! search is over: each move adds an answered operation, so no configuration is reached from one
 //! with the same answered operations.
 
-use std::collections::HashMap;
 use std::rc::Rc;
+
+use rustc_hash::FxHashMap;
 
 use super::window::Window;
 use crate::model::{State, ValueId, Version, Wanted};
@@ -53,7 +54,7 @@ type Seen = Vec<(Version, Used)>;
 #[derive(Debug, Default)]
 pub(super) struct Memo {
     // Only ever asked for one key, so the order of the map never matters.
-    seen: HashMap<(Option<ValueId>, Window), Seen>,
+    seen: FxHashMap<(Option<ValueId>, Window), Seen>,
 }
 
 impl Config {

@@ -21,6 +21,10 @@
 //! If versions are reported, they order the writes, and [`versions`] finds an order in O(n log n)
 //! where no result must be guessed. Only the search can prove that there is none.
 //!
+//! # Stale reads
+//!
+//! Before any search, [`stale`] looks for a read whose possible sources were all overwritten.
+//!
 //! # The search
 //!
 //! The problem is NP-complete in general, yet easy for what databases really do.
@@ -82,14 +86,18 @@ mod tests;
 use crate::budget::{BUDGET_STEPS_DEFAULT, Options};
 use crate::decision::{Decided, Decision, Method};
 use crate::operation::{Operation, Outcome};
+use crate::stale;
 pub(crate) use conflict::conflict;
 use problem::Problem;
 use search::{Answer, search};
-pub(crate) use window::Window;
+pub(crate) use window::{Ops, Window};
 
 /// Limit of the prefix searches that may use up their budget before a violation is reported without
 /// further narrowing.
 const EXHAUSTED_PROBES_MAX: u32 = 3;
+
+/// The steps for finding an earlier culprit than a stale read. That read explains the verdict well enough.
+const STALE_STEPS: u64 = 2_000;
 
 /// The place at which a history stops having an order.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -114,6 +122,8 @@ pub(crate) struct Disorder {
     good: usize,
     /// The event that most likely shows that there is none; `usize::MAX` if unknown.
     shown: usize,
+    /// True if that event completes a stale read, so that it certainly shows it.
+    is_stale: bool,
 }
 
 /// Decides whether the operations of one key, in the order of their invocations, have an order.
@@ -123,7 +133,7 @@ pub(crate) fn decide_key(operations: &[Operation<'_>], options: &Options) -> Dec
     match zones::decide(operations, usize::MAX) {
         Some(Decision::Holds(order)) => Decision::Holds(order).by(Method::Zones),
         Some(Decision::Violated(shown)) => {
-            Decision::Violated(Disorder { good: 0, shown }).by(Method::Zones)
+            Decision::Violated(Disorder { good: 0, shown, is_stale: false }).by(Method::Zones)
         }
         Some(Decision::Unknown) | None => by_order(operations, options),
     }
@@ -139,6 +149,7 @@ pub(crate) fn locate(
 ) -> Violation {
     // Without a limit one search would take the time that is left to explain all keys.
     let steps = options.budget_steps.unwrap_or(BUDGET_STEPS_DEFAULT);
+    let steps = if disorder.is_stale { steps.min(STALE_STEPS) } else { steps };
     let options = Options { budget_steps: Some(steps), ..options.clone() };
     Key::new(operations, &options).narrow(disorder)
 }
@@ -148,19 +159,23 @@ fn by_order(operations: &[Operation<'_>], options: &Options) -> Decided<Disorder
     if let Some(order) = versions::order(&whole) {
         return Decision::Holds(Some(places(&whole, &order))).by(Method::Versions);
     }
+    if let Some(stale) = stale::find(&stale::touches(operations, usize::MAX)) {
+        let shown = operations[stale.read].completed().unwrap_or(usize::MAX);
+        return Decision::Violated(Disorder { good: 0, shown, is_stale: true }).by(Method::Search);
+    }
     by_search(&whole, options).by(Method::Search)
 }
 
 fn by_search(whole: &Problem, options: &Options) -> Decision<Disorder> {
     if let Some(shown) = whole.impossible_demand() {
         // Most likely the demand is the culprit, and all before it is fine.
-        return Decision::Violated(Disorder { good: 0, shown });
+        return Decision::Violated(Disorder { good: 0, shown, is_stale: false });
     }
     match search(whole, options) {
         Answer::Order(order) => Decision::Holds(Some(places(whole, &order))),
         Answer::Exhausted => Decision::Unknown,
         Answer::Impossible { reached, shown } => {
-            Decision::Violated(Disorder { good: reached, shown })
+            Decision::Violated(Disorder { good: reached, shown, is_stale: false })
         }
     }
 }
@@ -212,6 +227,11 @@ impl<'k> Key<'k> {
     /// Finds the culprit, given that all operations together have no order.
     fn narrow(&self, disorder: &Disorder) -> Violation {
         let (mut good, mut bad) = (self.completed_before(disorder.good), self.completions.len());
+        let mut exhausted_max = EXHAUSTED_PROBES_MAX;
+        if disorder.is_stale {
+            bad = self.completed_before(disorder.shown) + 1;
+            exhausted_max = u32::from(bad <= STALE_STEPS as usize);
+        }
         // Probes stay below this: at it the answer is not an order, proven or not.
         let mut ceiling = bad;
         // The last one is tried next.
@@ -219,7 +239,7 @@ impl<'k> Key<'k> {
         let mut order = None;
         let mut stride = 1;
         let mut exhausted = 0;
-        while good + 1 < ceiling && exhausted < EXHAUSTED_PROBES_MAX {
+        while good + 1 < ceiling && exhausted < exhausted_max {
             // Far from the culprit the steps grow; past half of the rest they halve it.
             let planned = (good + stride).min(good.midpoint(ceiling));
             hints.retain(|hint| (good + 1..ceiling).contains(hint));
@@ -263,7 +283,9 @@ impl<'k> Key<'k> {
         if let Some(order) = versions::order(&problem) {
             return Probe::Order(places(&problem, &order));
         }
-        if let Some(shown) = problem.impossible_demand() {
+        let stale = stale::find(&stale::touches(self.operations, cut));
+        let stale = stale.and_then(|stale| self.operations[stale.read].completed());
+        if let Some(shown) = stale.or_else(|| problem.impossible_demand()) {
             return Probe::Impossible(shown);
         }
         match search(&problem, self.options) {

@@ -54,6 +54,7 @@ use super::counters::Counters;
 use super::memo::{Config, Kind, Used};
 use super::problem::Problem;
 use super::twins::Twins;
+use super::window::Ops;
 use crate::budget::Steps;
 use crate::model::{Action, State, ValueId, Version};
 
@@ -196,7 +197,7 @@ impl<'p> Walk<'p> {
     /// The moves without open operations, those with the earliest completion last.
     pub(super) fn plain_moves(&self, state: &State, enabled: &[u32]) -> Vec<Move> {
         let mut moves = Vec::new();
-        let mut enabled = enabled.to_vec();
+        let mut enabled = Ops::from_slice(enabled);
         self.twins.leave_out(self.problem, &mut enabled);
         for op in enabled {
             let ends = self.problem.op(op).actions().filter_map(|action| state.step(action));

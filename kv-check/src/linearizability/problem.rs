@@ -16,9 +16,11 @@
 //! A prefix ends at an event: operations invoked later are not in it, and those completed later are
 //! open in it, whatever the full history says of them.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::BTreeSet;
 
-use super::window::Window;
+use rustc_hash::FxHashMap;
+
+use super::window::{Ops, Window};
 use crate::history::{Expect, MicroOp, Observed};
 use crate::model::{Action, Seen, ValueId, Wanted};
 use crate::operation::{Operation, Outcome};
@@ -52,6 +54,8 @@ pub(super) struct Problem {
     pub(super) value_count: usize,
     /// One above the greatest version that any operation names, 0 if none does.
     pub(super) version_limit: u64,
+    /// For each answered operation, true if it overlaps no other one, and leaves the same state in all orders.
+    pub(super) cuts: Vec<bool>,
     /// Conditions of the open cas.
     open_wanted: BTreeSet<Wanted>,
     /// True if an open cas wants some version.
@@ -74,7 +78,16 @@ impl Problem {
         let open_wanted: BTreeSet<_> = open.iter().filter_map(|op| op.action.wanted()).collect();
         ops.extend(open);
         let version_max = ops.iter().flat_map(Op::actions).filter_map(Action::version_max).max();
+        let mut last_completion = 0;
+        let is_cut = |(place, op): (usize, &Op)| {
+            let is_alone = last_completion <= op.invoked
+                && ops[place + 1..answered].first().is_none_or(|next| op.completed < next.invoked);
+            last_completion = op.completed.max(last_completion);
+            let shows_value = op.action.written().is_some() || op.action.needed().is_some();
+            is_alone && shows_value && op.alternative.is_none() && version_max.is_none()
+        };
         Self {
+            cuts: ops[..answered].iter().enumerate().map(is_cut).collect(),
             version_limit: version_max.map_or(0, |version| version.saturating_add(1)),
             answered: u32::try_from(answered).expect("a history has fewer than 2^32 operations"),
             value_count: values.numbers.len() + 1,
@@ -119,7 +132,7 @@ impl Problem {
     }
 
     /// The answered operations that may come next after `window`.
-    pub(super) fn enabled(&self, window: &Window, horizon: usize) -> Vec<u32> {
+    pub(super) fn enabled(&self, window: &Window, horizon: usize) -> Ops {
         let beyond = window.frontier()..self.answered;
         let beyond = beyond.take_while(|op| self.op(*op).invoked < horizon);
         window.behind().iter().copied().chain(beyond).collect()
@@ -181,7 +194,7 @@ fn suffix_minima<T: Copy + Ord>(ops: &[Op], end: T, of: impl Fn(&Op) -> T) -> Ve
 /// The numbers of the values that some operation can tell from others.
 struct Values<'h> {
     // Only ever asked for one value, so the order of the map never matters.
-    numbers: HashMap<&'h str, ValueId>,
+    numbers: FxHashMap<&'h str, ValueId>,
 }
 
 impl<'h> Values<'h> {
@@ -189,7 +202,7 @@ impl<'h> Values<'h> {
     where
         'h: 'o,
     {
-        let mut numbers = HashMap::new();
+        let mut numbers = FxHashMap::default();
         for value in operations.filter_map(named_value) {
             let next = u32::try_from(numbers.len() + 1).expect("fewer values than operations");
             numbers.entry(value).or_insert(ValueId(next));

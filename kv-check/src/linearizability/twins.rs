@@ -9,9 +9,10 @@
 //! Where many clients write few values, that leaves one move for each value instead of one for each
 //! client.
 
-use std::collections::HashMap;
+use rustc_hash::FxHashMap;
 
 use super::problem::Problem;
+use super::window::Ops;
 
 /// Number of operations without a twin.
 const ALONE: u32 = 0;
@@ -25,7 +26,7 @@ impl Twins {
     /// Finds all that do the same.
     pub(super) fn new(problem: &Problem) -> Self {
         let answered = &problem.ops[..problem.answered as usize];
-        let mut first = HashMap::new();
+        let mut first = FxHashMap::default();
         let mut numbers = vec![ALONE; answered.len()];
         for (place, op) in answered.iter().enumerate() {
             if op.action.is_observation() {
@@ -41,12 +42,12 @@ impl Twins {
     }
 
     /// Leaves out all operations of which a twin completes earlier.
-    pub(super) fn leave_out(&self, problem: &Problem, ops: &mut Vec<u32>) {
+    pub(super) fn leave_out(&self, problem: &Problem, ops: &mut Ops) {
         let number = |op: &u32| self.0[*op as usize];
         if ops.iter().filter(|op| number(op) != ALONE).count() < 2 {
             return;
         }
-        let all = ops.clone();
+        let all = Ops::from_slice(ops);
         let is_earlier = |one: &u32, other: &u32| {
             number(one) == number(other)
                 && problem.op(*one).completed < problem.op(*other).completed

@@ -20,11 +20,16 @@
 //!   completions come later, else they would have to precede it. So there are fewer of them than
 //!   there are clients, and each of them may be taken next.
 
+use smallvec::SmallVec;
+
+/// Numbers of concurrent operations, which are usually few enough to need no allocation.
+pub(crate) type Ops = SmallVec<[u32; 12]>;
+
 /// Set of the answered operations that are linearized.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
 pub(crate) struct Window {
     frontier: u32,
-    behind: Vec<u32>,
+    behind: Ops,
 }
 
 impl Window {
@@ -50,7 +55,7 @@ impl Window {
 
     /// The set with `op` added, which must not be in it.
     pub(crate) fn with(&self, op: u32) -> Self {
-        let mut behind = self.behind.clone();
+        let mut behind = Ops::from_slice(&self.behind);
         if op >= self.frontier {
             behind.extend(self.frontier..op);
             return Self { frontier: op + 1, behind };

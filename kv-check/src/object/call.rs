@@ -74,6 +74,9 @@ pub(crate) trait Object {
     /// An operation with its result.
     type Action: fmt::Debug + Clone + Eq + Hash;
 
+    /// True if a state stands for several, so that a legal observation may narrow it and need not be free.
+    const IS_NONDETERMINISTIC: bool = false;
+
     /// First state.
     fn initial(&self) -> Self::State;
 
@@ -97,6 +100,11 @@ pub(crate) trait Object {
 
     /// Returns true if `action` changes nothing, wherever it is legal.
     fn is_observation(&self, action: &Self::Action) -> bool;
+
+    /// Returns true if `action` is legal in `state` and keeps it, and if any order that has it later can have it now.
+    fn is_free(&self, state: &Self::State, action: &Self::Action) -> bool {
+        self.is_observation(action) && self.step(state, action).is_some()
+    }
 
     /// The value that `action` adds or takes away, if all operations on it can be left out of any
     /// legal sequence and the rest is legal still.

@@ -15,6 +15,7 @@ pub(crate) mod grow_set;
 pub(crate) mod lifo;
 mod mutex;
 pub(crate) mod observed;
+pub(crate) mod prefixes;
 mod presence;
 mod queue;
 mod queue_reason;
@@ -38,7 +39,7 @@ pub(crate) use presence::{Presence, PresenceAction, Touch, decide_part as decide
 pub(crate) use queue::{Queue, QueueAction, Removal, Side, by_value, decide_part, silent_part};
 pub(crate) use queue_reason::queue_reason;
 pub(crate) use read_window::read_window;
-pub(crate) use registers::{Access, NIL, Registers};
+pub(crate) use registers::{Access, NIL, Registers, stale_read};
 pub(crate) use search::search;
 pub(crate) use string::{StringAction, Text};
 pub(crate) use typed::{Typed, TypedAction};

@@ -38,7 +38,7 @@
 //!
 //! # What this leaves out
 //!
-//! Pieces that begin with one another, and unknown results: those are left to the search.
+//! Pieces that begin with one another, and unknown results: those are left to [`prefixes`](super::prefixes).
 
 use super::{Call, PENDING, StringAction, respects_real_time};
 use crate::decision::Decision;

@@ -1,7 +1,10 @@
 //! Several registers that transactions read and write at once.
 
-use super::Object;
+use smallvec::{SmallVec, smallvec};
+
+use super::{Call, Object, PENDING};
 use crate::names::Names;
+use crate::stale::{self, Touch};
 
 /// Operation of a transaction on one register.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -21,27 +24,29 @@ impl Access {
 }
 
 /// The value of a register that holds nothing.
-pub(crate) const NIL: i64 = i64::MIN;
+pub(crate) const NIL: i64 = stale::ABSENT;
+
+type Values = SmallVec<[i64; 4]>;
 
 /// A number of registers, which hold nothing at first.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Registers(pub(crate) usize);
 
 impl Object for Registers {
-    type State = Vec<i64>;
+    type State = Values;
     /// The operations of a transaction, in their order.
     type Action = Vec<Access>;
 
-    fn initial(&self) -> Vec<i64> {
-        vec![NIL; self.0]
+    fn initial(&self) -> Values {
+        smallvec![NIL; self.0]
     }
 
-    fn step(&self, state: &Vec<i64>, action: &Vec<Access>) -> Option<Vec<i64>> {
-        let mut state = state.clone();
+    fn step(&self, state: &Values, action: &Vec<Access>) -> Option<Values> {
+        let mut state = Values::from_slice(state);
         self.apply(&mut state, action).then_some(state)
     }
 
-    fn apply(&self, state: &mut Vec<i64>, action: &Vec<Access>) -> bool {
+    fn apply(&self, state: &mut Values, action: &Vec<Access>) -> bool {
         action.iter().all(|access| match *access {
             Access::Read(register, found) => {
                 found.is_none_or(|found| state[register as usize] == found)
@@ -61,6 +66,15 @@ impl Object for Registers {
         action.iter().all(|access| matches!(access, Access::Read(..)))
     }
 
+    fn is_free(&self, state: &Values, action: &Vec<Access>) -> bool {
+        action.iter().all(|access| match *access {
+            Access::Read(register, found) => {
+                found.is_none_or(|found| state[register as usize] == found)
+            }
+            Access::Write(..) => false,
+        })
+    }
+
     fn describe(&self, action: &Vec<Access>, names: &Names) -> (String, String) {
         let asked = action.iter().map(|access| match *access {
             Access::Read(register, _) => format!("read {}", names.of(register)),
@@ -73,4 +87,39 @@ impl Object for Registers {
         });
         (asked.collect::<Vec<_>>().join(", "), found.collect::<Vec<_>>().join(", "))
     }
+}
+
+/// The places of calls that prove a [stale read](stale) of one of `count` registers.
+pub(crate) fn stale_read(count: usize, calls: &[Call<Vec<Access>>]) -> Option<Vec<usize>> {
+    let mut registers: Vec<Vec<Touch>> = vec![Vec::new(); count];
+    for (place, call) in calls.iter().enumerate() {
+        let is_known = call.completed != PENDING;
+        let completed = if is_known { call.completed as usize } else { stale::OPEN };
+        for access in &call.action {
+            let touches = &mut registers[access.register() as usize];
+            if touches.last().is_none_or(|last| last.place != place) {
+                let (invoked, (found, written, left)) = (call.invoked as usize, Default::default());
+                touches.push(Touch {
+                    place,
+                    invoked,
+                    completed,
+                    has_failed: false,
+                    found,
+                    written,
+                    left,
+                });
+            }
+            let touch = touches.last_mut()?;
+            match *access {
+                // After its own write, a transaction no longer reads what others wrote.
+                Access::Read(_, found) if touch.written.is_none() && is_known => {
+                    touch.found = touch.found.or(found)
+                }
+                Access::Read(..) => {}
+                Access::Write(_, value) => touch.written = Some(value),
+            }
+            touch.left = touch.written.or(touch.found).filter(|_| is_known);
+        }
+    }
+    registers.iter().find_map(|touches| Some(stale::find(touches)?.conflict(touches)))
 }

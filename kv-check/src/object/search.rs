@@ -1,25 +1,28 @@
 //! The search for an order.
 //!
-//! Calls are taken one after the other, each only before everything that it completed before; a
-//! call is *enabled* if it was invoked before the first completion among the calls that are not
-//! taken. A configuration is the set of taken calls with the state. The search turns back at every
-//! configuration that it has already left without success.
+//! Calls are taken one after the other, each only before everything that it completed before; a call is *enabled* if
+//! it was invoked before the first completion among the calls that are not taken. A configuration is the set of taken
+//! calls with the state. The search turns back at every configuration that it has already entered (Lowe 2017).
 //!
-//! - An enabled observation that is legal is taken at once, without a choice: it changes nothing,
-//!   so every order with it later is one with it now.
-//! - Calls that complete early come first, calls without a completion last, and of those the ones
-//!   without effect never.
-//! - Of enabled calls with the same effect only one is tried: the one that completes first, or, if
-//!   one of them has no completion, the one that was invoked first. In an order where another one
-//!   comes earlier the two can change places.
+//! - An enabled call that is [free](Object::is_free) is taken at once, without a choice.
+//! - Calls that complete early come first, and pending calls last.
+//! - Of enabled calls with the same effect only one is tried: the one that completes first, or, if both are pending,
+//!   the one that was invoked first. In an order where the other one comes earlier, the two can change places.
+//! - A pending call is taken just in time: only if it changes the state, and only before a call that would fare
+//!   differently without it. Any other order works without it too.
+//! - Pending calls need not happen, so a configuration is skipped if one was entered that differs only in having used
+//!   fewer of them.
 
-use std::collections::{HashMap, HashSet};
+use std::hash::{Hash, Hasher};
+
+use rustc_hash::FxHashMap;
+use smallvec::SmallVec;
+use xxhash_rust::xxh3::xxh3_128;
 
 use super::{Call, Object, PENDING};
 use crate::budget::{Options, Steps};
 use crate::decision::Decision;
-use crate::linearizability::Window;
-use crate::sort;
+use crate::linearizability::{Ops, Window};
 
 /// Looks for an order of `calls`, with the steps that `options` allow.
 pub(crate) fn search<O: Object>(
@@ -27,248 +30,283 @@ pub(crate) fn search<O: Object>(
     calls: &[Call<O::Action>],
     options: &Options,
 ) -> Decision {
-    Search::new(object, calls).run(options.steps(calls.len()))
+    Search::new(object, calls, options.steps(calls.len())).run()
+}
+
+/// A call as the search sees it.
+struct Entry<'a, A> {
+    /// Its place in the caller's list.
+    place: usize,
+    invoked: u32,
+    completed: u32,
+    action: &'a A,
+    /// A number that all calls with the same effect share; none for an observation.
+    kind: Option<u32>,
 }
 
 struct Search<'a, O: Object> {
     object: &'a O,
-    calls: &'a [Call<O::Action>],
-    /// Places of the completed calls, by invocation.
-    completed: Vec<usize>,
-    /// For each of those, a number that all calls with the same effect share; none for an
-    /// observation.
-    kinds: Vec<Option<u32>>,
-    /// Places of the pending ones that may have had an effect, by invocation.
-    pending: Vec<usize>,
-    /// For each of those, such a number as well.
-    pending_kinds: Vec<Option<u32>>,
-    /// For each of those, the number of the previous one with the same effect. Where both may be
-    /// taken, the choice does not matter, so the previous one is taken first.
+    /// The completed calls, and then the pending ones that may have had an effect; each by invocation.
+    entries: Vec<Entry<'a, O::Action>>,
+    completed_count: u32,
+    /// For each pending entry, the previous one with the same effect.
     twins: Vec<Option<u32>>,
-    /// For each of `completed`: the earliest completion from there on.
+    /// For each completed entry, the earliest completion from there on.
     earliest: Vec<u32>,
+    /// The sets of pending calls with which each window and state was entered. A fingerprint of 128 bits stands for
+    /// those two, so no state is copied; the chance of a collision is below 2^-60 for any search that fits in memory.
+    entered: FxHashMap<u128, SmallVec<[Used; 1]>>,
+    encoding: Encoding,
+    /// The places of the calls that are taken.
+    order: Vec<usize>,
+    /// The untried choices of all frames, the next one last.
+    choices: Vec<u32>,
+    steps: Steps,
 }
 
-/// The calls taken so far, and the resulting state.
+/// The pending entries that are taken, in increasing order.
+type Used = Box<[u32]>;
+
 struct Configuration<S> {
     window: Window,
-    /// The pending calls that are taken, in increasing order.
-    pending: Vec<u32>,
+    used: Used,
     state: S,
 }
 
-/// A configuration on the way, with its remaining choices.
+/// A configuration that has a choice.
 struct Frame<S> {
     configuration: Configuration<S>,
-    /// Length of the order when it was reached.
-    length: usize,
-    /// Choices that are still to be tried, the best last.
-    choices: Vec<Choice>,
+    order_length: usize,
+    /// Where its choices begin.
+    first_choice: usize,
+    /// True if a pending call has led here from the frame before.
+    follows_pending: bool,
 }
 
-/// Result of forced moves.
-enum Forced<S> {
-    /// A configuration with a choice, or with nothing left to take.
-    Ahead(Frame<S>),
-    /// A call that is not legal.
-    Nowhere,
-    /// The steps are used up.
-    Unknown,
+/// The end of the forced moves.
+enum Reached {
+    Choice,
+    DeadEnd,
+    Goal,
 }
 
-#[derive(Clone, Copy)]
-enum Choice {
-    /// One of the completed calls.
-    Completed(u32),
-    /// One of the pending ones.
-    Pending(u32),
+/// Collects the bytes that a value hashes.
+#[derive(Default)]
+struct Encoding(Vec<u8>);
+
+impl Hasher for Encoding {
+    fn write(&mut self, bytes: &[u8]) {
+        self.0.extend_from_slice(bytes);
+    }
+
+    fn finish(&self) -> u64 {
+        xxh3_128(&self.0) as u64
+    }
 }
 
 impl<'a, O: Object> Search<'a, O> {
-    fn new(object: &'a O, calls: &'a [Call<O::Action>]) -> Self {
-        let mut completed: Vec<_> =
-            (0..calls.len()).filter(|at| calls[*at].completed != PENDING).collect();
-        sort::by_key(&mut completed, |at| calls[*at].invoked);
-        let is_open = |at: &usize| {
-            calls[*at].completed == PENDING && !object.is_observation(&calls[*at].action)
-        };
-        let mut pending: Vec<_> = (0..calls.len()).filter(is_open).collect();
-        sort::by_key(&mut pending, |at| calls[*at].invoked);
-        let mut numbers = HashMap::new();
-        let mut kind = |action| {
-            let next = u32::try_from(numbers.len()).expect("positions are 32 bits wide");
-            (!object.is_observation(action)).then(|| *numbers.entry(action).or_insert(next))
-        };
-        let kinds = completed.iter().map(|at| kind(&calls[*at].action)).collect();
-        let pending_kinds: Vec<_> = pending.iter().map(|at| kind(&calls[*at].action)).collect();
-        let mut last = HashMap::new();
-        let twins = (0..).zip(&pending_kinds).map(|(number, kind)| last.insert(*kind, number));
-        let twins = twins.collect();
-        let mut earliest = vec![PENDING; completed.len() + 1];
-        for (place, at) in completed.iter().enumerate().rev() {
-            earliest[place] = earliest[place + 1].min(calls[*at].completed);
+    fn new(object: &'a O, calls: &'a [Call<O::Action>], steps: Steps) -> Self {
+        let mut kinds: FxHashMap<&O::Action, u32> = FxHashMap::default();
+        let mut entries: Vec<Entry<'a, O::Action>> = Vec::with_capacity(calls.len());
+        for (place, Call { invoked, completed, action, .. }) in calls.iter().enumerate() {
+            let next = kinds.len() as u32;
+            let kind =
+                (!object.is_observation(action)).then(|| *kinds.entry(action).or_insert(next));
+            if *completed != PENDING || kind.is_some() {
+                entries.push(Entry {
+                    place,
+                    invoked: *invoked,
+                    completed: *completed,
+                    action,
+                    kind,
+                });
+            }
         }
-        Self { object, calls, completed, kinds, pending, pending_kinds, twins, earliest }
+        entries.sort_by_key(|entry| (entry.completed == PENDING, entry.invoked));
+        let completed_count = entries.partition_point(|entry| entry.completed != PENDING);
+        let mut last: Vec<Option<u32>> = vec![None; kinds.len()];
+        let pending = (completed_count as u32..).zip(&entries[completed_count..]);
+        let twins =
+            pending.map(|(number, entry)| last[entry.kind? as usize].replace(number)).collect();
+        let mut earliest = vec![PENDING; completed_count + 1];
+        for (number, entry) in entries[..completed_count].iter().enumerate().rev() {
+            earliest[number] = earliest[number + 1].min(entry.completed);
+        }
+        let (entered, encoding, order, choices) = Default::default();
+        let completed_count = completed_count as u32;
+        Self {
+            object,
+            entries,
+            completed_count,
+            twins,
+            earliest,
+            entered,
+            encoding,
+            order,
+            choices,
+            steps,
+        }
     }
 
-    fn run(&self, mut steps: Steps) -> Decision {
-        let mut seen = HashSet::new();
-        let mut order = Vec::new();
+    fn run(mut self) -> Decision {
+        let mut stack: Vec<Frame<O::State>> = Vec::new();
         let state = self.object.initial();
-        let first = Configuration { window: Window::default(), pending: Vec::new(), state };
-        let first = self.frame(first, &mut order);
-        let mut stack = match self.forced(first, &mut order, &mut steps) {
-            Forced::Ahead(frame) => vec![frame],
-            Forced::Nowhere => return Decision::Violated(()),
-            Forced::Unknown => return Decision::Unknown,
-        };
-        while let Some(frame) = stack.last_mut() {
-            if self.is_all(&frame.configuration) {
-                return Decision::Holds(Some(order));
+        let mut next = Configuration { window: Window::default(), used: Used::default(), state };
+        let mut is_pending = false;
+        loop {
+            let (first_choice, length) = (self.choices.len(), self.order.len());
+            match self.advance(&mut next) {
+                Reached::Goal => return Decision::Holds(Some(self.order)),
+                Reached::Choice if self.enter(&next) => {
+                    let order_length = self.order.len();
+                    let follows_pending = is_pending && order_length == length;
+                    stack.push(Frame {
+                        configuration: next,
+                        order_length,
+                        first_choice,
+                        follows_pending,
+                    });
+                }
+                Reached::Choice | Reached::DeadEnd => self.choices.truncate(first_choice),
             }
-            order.truncate(frame.length);
-            let Some(choice) = frame.choices.pop() else {
+            match self.backtrack(&mut stack) {
+                Some(chosen) => (next, is_pending) = chosen,
+                None if self.steps.is_spent() => return Decision::Unknown,
+                None => return Decision::Violated(()),
+            }
+        }
+    }
+
+    fn entry(&self, number: u32) -> &Entry<'a, O::Action> {
+        &self.entries[number as usize]
+    }
+
+    /// Takes calls while there is no choice, in place, and then pushes the choices.
+    fn advance(&mut self, configuration: &mut Configuration<O::State>) -> Reached {
+        let Configuration { window, used, state } = configuration;
+        let first_choice = self.choices.len();
+        while !window.is_full(self.completed_count) {
+            let behind = window.behind().iter().map(|number| self.entry(*number).completed);
+            let horizon = behind.fold(self.earliest[window.frontier() as usize], u32::min);
+            let beyond = window.frontier()..self.completed_count;
+            let mut enabled = Ops::from_slice(window.behind());
+            enabled.extend(beyond.take_while(|number| self.entry(*number).invoked < horizon));
+            let free = enabled
+                .iter()
+                .find(|number| self.object.is_free(state, self.entry(**number).action));
+            let number = match free {
+                Some(number) => *number,
+                None => {
+                    self.push_choices(enabled, used, state, horizon);
+                    let only = match self.choices[first_choice..] {
+                        [] => return Reached::DeadEnd,
+                        [only] if only < self.completed_count => only,
+                        _ => return Reached::Choice,
+                    };
+                    self.choices.pop();
+                    if !self.steps.take() || !self.object.apply(state, self.entry(only).action) {
+                        return Reached::DeadEnd;
+                    }
+                    only
+                }
+            };
+            *window = window.with(number);
+            self.order.push(self.entry(number).place);
+        }
+        Reached::Goal
+    }
+
+    fn push_choices(&mut self, mut enabled: Ops, used: &[u32], state: &O::State, horizon: u32) {
+        enabled.sort_unstable_by_key(|number| self.entry(*number).completed);
+        let mut kinds = Ops::new();
+        enabled.retain(|number| match self.entry(*number).kind {
+            None => {
+                O::IS_NONDETERMINISTIC
+                    && self.object.step(state, self.entry(*number).action).is_some()
+            }
+            Some(kind) if kinds.contains(&kind) => false,
+            Some(kind) => {
+                kinds.push(kind);
+                true
+            }
+        });
+        let is_used = |number: &u32| used.binary_search(number).is_ok();
+        let pending = (self.completed_count..).zip(&self.entries[self.completed_count as usize..]);
+        for ((number, entry), twin) in
+            pending.zip(&self.twins).take_while(|((_, entry), _)| entry.invoked < horizon)
+        {
+            let has_twin = twin.is_some_and(|twin| !is_used(&twin))
+                || entry.kind.is_some_and(|it| kinds.contains(&it));
+            if !has_twin && !is_used(&number) {
+                self.choices.push(number);
+            }
+        }
+        self.choices.extend(enabled.into_iter().rev());
+    }
+
+    /// Returns false if the configuration, or a better one, was entered before.
+    fn enter(&mut self, Configuration { window, used, state }: &Configuration<O::State>) -> bool {
+        self.encoding.0.clear();
+        (window, state).hash(&mut self.encoding);
+        let sets = self.entered.entry(xxh3_128(&self.encoding.0)).or_default();
+        let is_subset = |few: &Used, many: &Used| {
+            let mut rest = many.iter();
+            few.len() <= many.len() && few.iter().all(|number| rest.any(|other| other == number))
+        };
+        // Long lists take time, which the budget must see.
+        self.steps.pay(sets.len() as u64 / 16);
+        if sets.iter().any(|known| is_subset(known, used)) {
+            return false;
+        }
+        sets.retain(|known| !is_subset(used, known));
+        sets.push(used.clone());
+        let bytes = 2 * size_of::<(u128, SmallVec<[Used; 1]>)>() + size_of_val(&**used);
+        self.steps.keep(bytes + self.frame_bytes(state));
+        true
+    }
+
+    fn frame_bytes(&self, state: &O::State) -> usize {
+        size_of::<Frame<O::State>>() + self.object.bytes(state)
+    }
+
+    /// Takes the next untried choice. Returns its configuration, and true if it was a pending call.
+    fn backtrack(
+        &mut self,
+        stack: &mut Vec<Frame<O::State>>,
+    ) -> Option<(Configuration<O::State>, bool)> {
+        loop {
+            let (frame, earlier) = stack.split_last()?;
+            let Configuration { window, used, state } = &frame.configuration;
+            if self.choices.len() == frame.first_choice {
+                self.steps.release(self.frame_bytes(state));
                 stack.pop();
                 continue;
+            }
+            let number = self.choices.pop()?;
+            let Entry { place, action, .. } = *self.entry(number);
+            let is_pending = number >= self.completed_count;
+            let Some(next) = self.object.step(state, action) else { continue };
+            if !self.steps.take() {
+                return None;
+            }
+            let before_pending = earlier.last().filter(|_| frame.follows_pending);
+            let is_needless = |before: &Frame<O::State>| {
+                self.object.step(&before.configuration.state, action).as_ref() == Some(&next)
             };
-            let Some(next) = self.take(&frame.configuration, choice) else { continue };
-            if !steps.take() {
-                return Decision::Unknown;
+            if (is_pending && next == *state) || before_pending.is_some_and(is_needless) {
+                continue;
             }
-            order.push(self.place(choice));
-            let frame = self.frame(next, &mut order);
-            let frame = match self.forced(frame, &mut order, &mut steps) {
-                Forced::Ahead(frame) => frame,
-                Forced::Nowhere => continue,
-                Forced::Unknown => return Decision::Unknown,
-            };
-            let Configuration { window, pending, state } = &frame.configuration;
-            if seen.insert((window.clone(), pending.clone(), state.clone())) {
-                // Once in the memory, and once to come back to it.
-                steps.keep(2 * self.bytes(&frame.configuration));
-                stack.push(frame);
+            self.order.truncate(frame.order_length);
+            self.order.push(place);
+            if !is_pending {
+                return Some((
+                    Configuration { window: window.with(number), used: used.clone(), state: next },
+                    false,
+                ));
             }
+            let (lower, higher) = used.split_at(used.partition_point(|other| *other < number));
+            let used = [lower, &[number], higher].concat().into();
+            return Some((Configuration { window: window.clone(), used, state: next }, true));
         }
-        Decision::Violated(())
-    }
-
-    /// Goes on while there is one choice only: nothing of that need be kept.
-    fn forced(
-        &self,
-        mut frame: Frame<O::State>,
-        order: &mut Vec<usize>,
-        steps: &mut Steps,
-    ) -> Forced<O::State> {
-        while let [Choice::Completed(number)] = frame.choices[..] {
-            if !steps.take() {
-                return Forced::Unknown;
-            }
-            let mut next = frame.configuration;
-            let place = self.completed[number as usize];
-            if !self.object.apply(&mut next.state, &self.calls[place].action) {
-                return Forced::Nowhere;
-            }
-            next.window = next.window.with(number);
-            order.push(place);
-            frame = self.frame(next, order);
-        }
-        Forced::Ahead(frame)
-    }
-
-    fn bytes(&self, configuration: &Configuration<O::State>) -> usize {
-        let Configuration { window, pending, state } = configuration;
-        let lists = size_of_val(window.behind()) + size_of_val(&pending[..]);
-        size_of::<Configuration<O::State>>() + lists + self.object.bytes(state)
-    }
-
-    fn is_all(&self, configuration: &Configuration<O::State>) -> bool {
-        let count = u32::try_from(self.completed.len()).expect("positions are 32 bits wide");
-        configuration.window.is_full(count)
-    }
-
-    fn place(&self, choice: Choice) -> usize {
-        match choice {
-            Choice::Completed(number) => self.completed[number as usize],
-            Choice::Pending(number) => self.pending[number as usize],
-        }
-    }
-
-    /// Takes all observations that are legal, and finds the possible next calls.
-    fn frame(
-        &self,
-        mut configuration: Configuration<O::State>,
-        order: &mut Vec<usize>,
-    ) -> Frame<O::State> {
-        let mut enabled = self.enabled(&configuration.window);
-        while let Some(number) = enabled.iter().find(|number| {
-            let action = &self.calls[self.completed[**number as usize]].action;
-            self.object.is_observation(action)
-                && self.object.step(&configuration.state, action).is_some()
-        }) {
-            order.push(self.completed[*number as usize]);
-            configuration.window = configuration.window.with(*number);
-            enabled = self.enabled(&configuration.window);
-        }
-        let horizon = self.horizon(&configuration.window);
-        sort::by_key(&mut enabled, |number| self.calls[self.completed[*number as usize]].completed);
-        self.leave_twins_out(&mut enabled);
-        enabled.reverse();
-        let is_enabled = |kind| enabled.iter().any(|number| self.kinds[*number as usize] == kind);
-        let open = (0_u32..).zip(&self.pending).filter(|(number, place)| {
-            let is_taken = |number: &u32| configuration.pending.binary_search(number).is_ok();
-            self.calls[**place].invoked < horizon
-                && !is_taken(number)
-                && self.twins[*number as usize].is_none_or(|twin| is_taken(&twin))
-                && !is_enabled(self.pending_kinds[*number as usize])
-        });
-        let mut choices: Vec<_> = open.map(|(number, _)| Choice::Pending(number)).collect();
-        choices.extend(enabled.into_iter().map(Choice::Completed));
-        Frame { configuration, length: order.len(), choices }
-    }
-
-    /// The completed calls that may come next.
-    fn enabled(&self, window: &Window) -> Vec<u32> {
-        let horizon = self.horizon(window);
-        let beyond = (window.frontier()..).zip(&self.completed[window.frontier() as usize..]);
-        let beyond = beyond.take_while(|(_, place)| self.calls[**place].invoked < horizon);
-        window.behind().iter().copied().chain(beyond.map(|(number, _)| number)).collect()
-    }
-
-    /// Keeps of calls that do the same the first one only.
-    fn leave_twins_out(&self, enabled: &mut Vec<u32>) {
-        let mut known = Vec::new();
-        enabled.retain(|number| {
-            let kind = self.kinds[*number as usize];
-            let is_first = kind.is_none() || !known.contains(&kind);
-            known.push(kind);
-            is_first
-        });
-    }
-
-    /// The earliest completion among the completed calls that are not taken.
-    fn horizon(&self, window: &Window) -> u32 {
-        let behind = window.behind().iter();
-        let behind = behind.map(|number| self.calls[self.completed[*number as usize]].completed);
-        behind.fold(self.earliest[window.frontier() as usize], u32::min)
-    }
-
-    fn take(
-        &self,
-        from: &Configuration<O::State>,
-        choice: Choice,
-    ) -> Option<Configuration<O::State>> {
-        let state = self.object.step(&from.state, &self.calls[self.place(choice)].action)?;
-        let (window, pending) = (from.window.clone(), from.pending.clone());
-        Some(match choice {
-            Choice::Completed(number) => {
-                Configuration { window: window.with(number), pending, state }
-            }
-            Choice::Pending(number) => {
-                let mut pending = pending;
-                let at = pending.partition_point(|taken| *taken < number);
-                pending.insert(at, number);
-                Configuration { window, pending, state }
-            }
-        })
     }
 }

@@ -2,6 +2,7 @@
 
 mod collections;
 mod orders;
+mod shortcuts;
 
 use super::*;
 use crate::budget::Options;
@@ -481,7 +482,7 @@ fn memory_is_bounded_and_what_has_no_choice_takes_none() {
     let one_by_one: Vec<_> = (0..1_000).map(|at| call(2 * at, 2 * at + 1, (true, at))).collect();
     let options = Options::default();
     assert!(matches!(search(&Large, &one_by_one, &options), Decision::Holds(_)));
-    let mut beside: Vec<_> = (0..12).map(|at| call(at, 100 + at, (true, at))).collect();
+    let mut beside: Vec<_> = (0..20).map(|at| call(at, 100 + at, (true, at))).collect();
     beside.push(call(200, 201, (false, 99)));
     assert_eq!(search(&Large, &beside, &options), Decision::Unknown);
 }

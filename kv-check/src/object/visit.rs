@@ -1,19 +1,30 @@
 //! A common way to treat all objects of a history.
 
 use super::{Call, Counter, GrowSet, Mutex, Object, Presence, Queue, Registers, Text, Typed};
+use crate::custom::Operation;
 use crate::format::{Recorded, RegisterRecord};
 use crate::names::Names;
 
 /// A treatment of each object.
 pub(crate) trait Visitor {
-    /// Does it to an object of this name with all calls of it and the names of its values.
+    /// Visits the calls of the object with this name. `describe` gives the request and the result of one.
+    fn visit_calls<A>(
+        &mut self,
+        name: &str,
+        calls: &[Call<A>],
+        describe: impl Fn(&A) -> (String, String),
+    );
+
+    /// The same for a built-in object, with the names of its values.
     fn visit<O: Object>(
         &mut self,
         object: &O,
         name: &str,
         calls: &[Call<O::Action>],
         names: &Names,
-    );
+    ) {
+        self.visit_calls(name, calls, |action| object.describe(action, names));
+    }
 }
 
 /// Visits all objects of a history, which are those that a check of it names. Keys and transactions
@@ -34,6 +45,11 @@ fn visit(recorded: &Recorded, other: Option<&str>, visitor: &mut impl Visitor) {
         Recorded::Strings(keys) => {
             for (name, calls) in keys {
                 visitor.visit(&Text, other.unwrap_or(name), calls, none);
+            }
+        }
+        Recorded::Custom(keys) => {
+            for (name, calls) in keys {
+                visitor.visit_calls(name, calls, Operation::describe);
             }
         }
         Recorded::Queue(record) => {

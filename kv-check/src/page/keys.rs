@@ -3,15 +3,16 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::bars::{Bar, Run};
-use super::{Fault, GROUPS_MAX, Group, Page, headline};
-use crate::explain::{self, is_initial, view};
-use crate::history::{History, Process};
+use super::{GROUPS_MAX, Group, Page, headline};
+use crate::explain::{is_initial, view};
+use crate::history::History;
 use crate::operation::{self, Operation, Outcome};
-use crate::reason::reason;
+use crate::reason;
 use crate::report::{KeyViolation, Report};
+use crate::timeline::Timeline;
 
 /// The page for a check of the history.
-pub(super) fn page(history: &History, report: &Report) -> Page {
+pub(super) fn page(history: &History, report: &Report, text: &str, timeline: &Timeline) -> Page {
     // A history that is not well-formed has no operations; the report explains that.
     let keys = operation::pair(history).unwrap_or_default().keys;
     let by_key: BTreeMap<&str, Vec<Operation<'_>>> = keys.into_iter().collect();
@@ -20,8 +21,8 @@ pub(super) fn page(history: &History, report: &Report) -> Page {
     let mut listed = BTreeSet::new();
     let names: Vec<&str> = violated.chain(others).filter(|key| listed.insert(*key)).collect();
     let groups = names.iter().take(GROUPS_MAX);
-    let groups: Vec<_> = groups.map(|key| group(history, report, key, &by_key)).collect();
-    let text = report.to_string();
+    let groups: Vec<_> = groups.map(|key| group(history, report, key, &by_key, timeline)).collect();
+
     let mut summary: Vec<String> =
         text.lines().take_while(|line| !line.is_empty()).map(str::to_owned).collect();
     summary.retain(|line| !line.starts_with("verdict:"));
@@ -32,17 +33,12 @@ pub(super) fn page(history: &History, report: &Report) -> Page {
         headline: headline(report.verdict, "Linearizability"),
         verdict: report.verdict,
         summary,
-        timed: is_timed(history),
-        unit: "event",
-        faults: faults(history),
-        groups,
-    }
-}
 
-/// Returns true if events have times, and not just their places in the order.
-fn is_timed(history: &History) -> bool {
-    let mut pairs = history.events.windows(2);
-    pairs.any(|pair| pair[1].time_ns.abs_diff(pair[0].time_ns) > 1)
+        unit: "event",
+
+        groups,
+        ..Page::default()
+    }
 }
 
 fn group(
@@ -50,6 +46,7 @@ fn group(
     report: &Report,
     key: &str,
     by_key: &BTreeMap<&str, Vec<Operation<'_>>>,
+    timeline: &Timeline,
 ) -> Group {
     let violation = report.violations.iter().find(|violation| violation.key == key);
     let is_undecided = report.undecided.iter().any(|undecided| undecided == key);
@@ -71,8 +68,11 @@ fn group(
             process: Some(view.process),
             bar: Bar {
                 lane: 0,
-                begin: operation.invoked() as u64,
-                end: operation.completed().filter(|_| is_known).map(|event| event as u64),
+                begin: operation.invoked() as u64 - invented,
+                end: operation
+                    .completed()
+                    .filter(|_| is_known)
+                    .map(|event| event as u64 - invented),
                 begin_time: view.invoked_ns,
                 end_time: view.completed_ns,
                 text: view.operation,
@@ -86,37 +86,16 @@ fn group(
     });
     let (mark, sentences) = match violation {
         Some(violation) => ("\u{2717} ", sentences(violation)),
-        None if is_undecided => ("? ", vec!["The search budget ran out on this key.".to_owned()]),
+        None if is_undecided => ("? ", vec![super::undecided(report.verdict, "key")]),
         None if order.is_empty() => ("\u{2713} ", Vec::new()),
         None => {
             ("\u{2713} ", vec!["An order of all its operations was found and replayed.".to_owned()])
         }
     };
     let group = Group::new(format!("key {key:?}"), mark, sentences, runs.collect());
-    let why = violation.and_then(|violation| why(history, &by_key[key], violation));
+    let why = violation
+        .and_then(|violation| Some(reason::explain(history, &by_key[key], violation, timeline)?.0));
     Group { why, ..group }
-}
-
-/// The reason why the operations of the window exclude each other.
-fn why(
-    history: &History,
-    operations: &[Operation<'_>],
-    violation: &KeyViolation,
-) -> Option<String> {
-    // Both are in the order of invocation.
-    let mut places = Vec::new();
-    let mut window = violation.window.iter().map(|view| view.index).peekable();
-    let mut culprit = None;
-    for (place, operation) in operations.iter().enumerate() {
-        let index = explain::index(history, operation);
-        if is_initial(history, operation) || window.next_if_eq(&index).is_some() {
-            places.push(place);
-        }
-        if index == violation.culprit.index {
-            culprit = Some(place);
-        }
-    }
-    Some(reason(history, operations, &places, culprit?))
 }
 
 fn sentences(violation: &KeyViolation) -> Vec<String> {
@@ -127,7 +106,7 @@ fn sentences(violation: &KeyViolation) -> Vec<String> {
         true => " Removing any one of them resolves the conflict.",
         false => " This set may not be minimal.",
     };
-    vec![
+    let mut sentences = vec![
         format!(
             "The first {prefix} completed operations have a legal order, but none that includes {next}, \
              the culprit."
@@ -142,7 +121,8 @@ fn sentences(violation: &KeyViolation) -> Vec<String> {
                 )
             }
         },
-    ]
+    ];
+    sentences.split_off(usize::from(!violation.has_ordered_prefix()))
 }
 
 fn outcome(outcome: Outcome<'_>) -> &'static str {
@@ -151,22 +131,4 @@ fn outcome(outcome: Outcome<'_>) -> &'static str {
         Outcome::Failed => "failed",
         Outcome::Unknown => "unknown",
     }
-}
-
-/// Every second event of a kind ends the fault that the one before it began.
-fn faults(history: &History) -> Vec<Fault> {
-    let mut faults: Vec<Fault> = Vec::new();
-    let mut open: BTreeMap<&str, usize> = BTreeMap::new();
-    for (position, event) in (0..).zip(&history.events) {
-        if event.process != Process::Nemesis {
-            continue;
-        }
-        if let Some(begun) = open.remove(&*event.f) {
-            faults[begun].end = Some(position);
-        } else {
-            open.insert(&event.f, faults.len());
-            faults.push(Fault { kind: event.f.to_string(), begin: position, end: None });
-        }
-    }
-    faults
 }

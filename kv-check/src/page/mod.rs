@@ -23,6 +23,7 @@ mod keys;
 mod objects;
 mod transactions;
 
+use std::collections::BTreeMap;
 use std::io::{self, Write};
 
 use serde::Serialize;
@@ -30,6 +31,7 @@ use serde::Serialize;
 use crate::format::{Recorded, Recording};
 use crate::recording::Finding;
 use crate::report::Verdict;
+use crate::timeline::Timeline;
 use bars::Bar;
 
 /// Limit of the operations that are drawn for a key or an object.
@@ -48,10 +50,14 @@ struct Page {
     headline: String,
     /// `holds`, `violated` or `unknown`.
     verdict: Verdict,
+    /// The violation in one sentence.
+    explanation: Option<String>,
     /// The input, and the methods of deciding.
     summary: Vec<String>,
     /// True if events have times, beside their order.
     timed: bool,
+    /// The times of some positions, if the history has its own notation for them.
+    labels: BTreeMap<u64, String>,
     /// Unit of the positions: an `event`, or a `line` of the file.
     unit: &'static str,
     faults: Vec<Fault>,
@@ -99,13 +105,18 @@ impl Recording {
     /// # Errors
     /// The error of `out`; what was written before it stays written.
     pub fn write_page(&self, finding: &Finding, mut out: impl Write) -> io::Result<()> {
+        let (text, timeline) = (self.details(finding), &self.1.timeline);
         let mut page = match (&self.0, finding) {
-            (Recorded::Keys(history), Finding::Keys(report)) => keys::page(history, report),
+            (Recorded::Keys(history), Finding::Keys(report)) => {
+                keys::page(history, report, &text, timeline)
+            }
             (Recorded::Transactions(history), Finding::Transactions(report)) => {
                 transactions::page(history, report)
             }
-            (recorded, finding) => objects::page(recorded, finding),
+            (recorded, finding) => objects::page(recorded, finding, &text),
         };
+        page.add(timeline);
+        page.explanation = self.explain(finding);
         page.summary.extend(self.remarks());
         // Outside of texts JSON has no `<`.
         let data = serde_json::to_string(&page)?.replace('<', "\\u003c");
@@ -116,6 +127,53 @@ impl Recording {
             out.write_all(part.as_bytes())?;
         }
         out.flush()
+    }
+}
+
+impl Default for Page {
+    fn default() -> Self {
+        let (headline, explanation, summary, timed, labels, faults, groups) = Default::default();
+        let (verdict, unit) = (Verdict::Unknown, "event");
+        Self { headline, verdict, explanation, summary, timed, labels, unit, faults, groups }
+    }
+}
+
+impl Page {
+    /// Adds the times, the faults and the names of clients.
+    fn add(&mut self, timeline: &Timeline) {
+        self.timed = timeline.is_timed();
+        for fault in &timeline.faults {
+            self.faults.push(Fault {
+                kind: fault.name.clone(),
+                begin: fault.begin,
+                end: fault.end,
+            });
+        }
+        for group in &mut self.groups {
+            for lane in &mut group.lanes {
+                if let Some(process) =
+                    lane.strip_prefix("process ").and_then(|number| number.parse().ok())
+                {
+                    *lane = timeline.client(process);
+                }
+            }
+            for bar in group.bars.iter_mut().filter(|_| timeline.is_timed()) {
+                bar.begin_time = timeline.time(bar.begin).unwrap_or(0);
+                bar.end_time = bar.end.and_then(|end| timeline.time(end));
+                let moments =
+                    [(bar.begin, bar.begin_time)].into_iter().chain(bar.end.zip(bar.end_time));
+                let labels = moments.map(|(position, time)| (position, timeline.show(time)));
+                self.labels.extend(labels.filter(|_| timeline.has_own_notation()));
+            }
+        }
+    }
+}
+
+/// Why a key or an object has no verdict of its own.
+fn undecided(verdict: Verdict, what: &str) -> String {
+    match verdict {
+        Verdict::Violated => format!("This {what} was skipped, because the verdict is known."),
+        Verdict::Holds | Verdict::Unknown => format!("The search budget ran out on this {what}."),
     }
 }
 

@@ -5,14 +5,12 @@ use std::collections::BTreeMap;
 use super::bars::{Bar, Run};
 use super::{GROUPS_MAX, Group, Page, headline};
 use crate::format::Recorded;
-use crate::names::Names;
-use crate::object::{Call, Object, PENDING, Visitor, visit_objects};
+use crate::object::{Call, PENDING, Visitor, visit_objects};
 use crate::recording::{Finding, Objects};
 use crate::report::printable;
 
 /// The page for a check of the objects.
-pub(super) fn page(recorded: &Recorded, finding: &Finding) -> Page {
-    let text = finding.to_string();
+pub(super) fn page(recorded: &Recorded, finding: &Finding, text: &str) -> Page {
     // The conflicts follow below.
     let lines = text.lines().take_while(|line| !line.starts_with("because"));
     let lines = lines.filter(|line| !line.starts_with("verdict"));
@@ -20,13 +18,12 @@ pub(super) fn page(recorded: &Recorded, finding: &Finding) -> Page {
         headline: headline(finding.verdict(), "Linearizability"),
         verdict: finding.verdict(),
         summary: lines.map(str::to_owned).collect(),
-        timed: false,
+
         unit: match recorded {
             Recorded::Strings(_) | Recorded::Queue(_) | Recorded::Elements(_) => "line",
             _ => "event",
         },
-        faults: Vec::new(),
-        groups: Vec::new(),
+        ..Page::default()
     };
     if let Finding::Objects(objects) = finding {
         if !objects.windows.is_empty() {
@@ -54,16 +51,14 @@ struct Groups<'o> {
 }
 
 impl Visitor for Groups<'_> {
-    fn visit<O: Object>(
+    fn visit_calls<A>(
         &mut self,
-        object: &O,
         name: &str,
-        calls: &[Call<O::Action>],
-        names: &Names,
+        calls: &[Call<A>],
+        describe: impl Fn(&A) -> (String, String),
     ) {
         let is_violated = self.objects.violated.iter().any(|known| known == name);
         if is_violated == self.is_violated && self.groups.len() < GROUPS_MAX {
-            let describe = |action: &O::Action| object.describe(action, names);
             self.groups.push(group(name, calls, self.objects, describe));
         }
     }
@@ -104,9 +99,10 @@ fn group<A>(
         Run { process: call.caller.number(), bar }
     });
     let is_in = |names: &[String]| names.iter().any(|known| known == name);
+    let undecided = super::undecided(objects.verdict, "object");
     let (mark, sentence) = match (is_in(&objects.violated), is_in(&objects.undecided)) {
         (true, _) => ("\u{2717} ", "Its operations are not linearizable."),
-        (_, true) => ("? ", "The search budget ran out on this object."),
+        (_, true) => ("? ", undecided.as_str()),
         _ if order.is_empty() => ("\u{2713} ", "Its operations are linearizable."),
         _ => ("\u{2713} ", "An order of all its operations was found and replayed."),
     };

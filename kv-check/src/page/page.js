@@ -26,7 +26,7 @@ function svg(tag, attributes, text) {
 }
 
 const ms = (ns) => (ns / 1e6).toFixed(3) + " ms";
-const at = (place, time) => (data.timed ? ms(time) : data.unit + " " + place);
+const at = (place, time) => data.labels[place] ?? (data.timed ? ms(time) : data.unit + " " + place);
 
 const widthOf = (text) => pen.measureText(text).width;
 const labelOf = (bar) => bar.text + (bar.result ? " → " + bar.result : "");
@@ -126,7 +126,7 @@ function drawAxis(scaled, height) {
   let last = -Infinity;
   for (const place of scaled.places) {
     const x = scaled.x.get(place);
-    if (x - last < 110) continue;
+    if (x - last < Math.max(110, widthOf(at(place, scaled.events.get(place))) + 20)) continue;
     last = x;
     axis.append(svg("line", { x1: x, x2: x, y1: TOP - 4, y2: height - BOTTOM, class: "lane" }));
     axis.append(svg("text", { x, y: 12 }, at(place, scaled.events.get(place))));
@@ -309,7 +309,8 @@ function legend() {
 document.title = "kv-check: " + data.headline;
 byId("verdict").textContent = data.headline;
 byId("verdict").className = data.verdict;
-byId("summary").replaceChildren(...data.summary.map((line) => html("p", line, "soft")));
+const explanation = data.explanation ? [html("p", data.explanation)] : [];
+byId("summary").replaceChildren(...explanation, ...data.summary.map((line) => html("p", line, "soft")));
 data.groups.forEach((known, number) => {
   const option = html("option", known.mark + known.name);
   option.value = number;

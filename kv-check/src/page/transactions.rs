@@ -32,10 +32,10 @@ pub(super) fn page(history: &TxnHistory, report: &TxnReport) -> Page {
         headline: headline(report.verdict, &report.level.to_string()),
         verdict: report.verdict,
         summary: summary.filter(|line| !line.starts_with("verdict")).map(str::to_owned).collect(),
-        timed: false,
+
         unit: "event",
-        faults: Vec::new(),
         groups,
+        ..Page::default()
     }
 }
 

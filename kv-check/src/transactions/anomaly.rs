@@ -73,6 +73,9 @@ pub(crate) fn describe(history: &TxnHistory, txn: usize, chars_max: usize) -> St
     }
     match about.process {
         ANYBODY => format!("T{}: {text}", txn + 1),
-        process => format!("T{} of process {process}: {text}", txn + 1),
+        process => match history.clients.get(process as usize) {
+            Some(client) => format!("T{} of client {client}: {text}", txn + 1),
+            None => format!("T{} of process {process}: {text}", txn + 1),
+        },
     }
 }

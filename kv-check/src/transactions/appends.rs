@@ -150,15 +150,52 @@ impl<'h> Appends<'h> {
             if self.is_prefix[at] {
                 continue;
             }
-            self.anomalies.add(AnomalyKind::IncompatibleOrder, &[txn], || {
-                let (key, read) = (history.key_name(key), history.list_text(read));
-                let order = history.list_text(order);
-                vec![format!("{} read {key} as {read}, another read saw {order}", name(txn))]
-            });
+            // Only the first one is described, so only that needs the other read.
+            let is_first = !self.anomalies.has(AnomalyKind::IncompatibleOrder);
+            let story = if is_first { self.incompatible_reads(txn, key, read) } else { None };
+            let (txns, sentence) = story.unwrap_or_default();
+            self.anomalies.add(AnomalyKind::IncompatibleOrder, &txns, || vec![sentence]);
             for element in read {
                 self.see(*element, Some(txn));
             }
         }
+    }
+
+    /// The first read that contradicts this one: the transactions involved, and what they saw.
+    fn incompatible_reads(
+        &self,
+        txn: u32,
+        key: KeyId,
+        read: &[Version],
+    ) -> Option<(Vec<u32>, String)> {
+        let history = self.history;
+        let others = self.reads().filter(|(_, _, of, _)| *of == key);
+        let mut others = others.map(|(txn, _, _, list)| (txn, history.elements(list)));
+        let other =
+            others.find(|(_, other)| !other.starts_with(read) && !read.starts_with(other))?;
+        let about = |txn: u32| history.transactions()[txn as usize];
+        let mut pair = [(txn, read), other];
+        pair.sort_by_key(|(txn, _)| about(*txn).completed);
+        let [(first, earlier), (second, later)] = pair;
+        let [earlier_text, later_text] = history.difference_texts([earlier, later]);
+        let (key, mut txns) = (history.key_name(key), vec![first, second]);
+        let mut sentence = format!(
+            "{} read {key} as {earlier_text}, but {} read it as {later_text}",
+            name(first),
+            name(second)
+        );
+        let (missing, _) = earlier.iter().zip(later).find(|(one, other)| one != other)?;
+        let writer = self.writers[missing.0 as usize];
+        let is_acknowledged = writer != NONE
+            && about(writer).outcome == TxnOutcome::Committed
+            && about(writer).completed < about(second).invoked;
+        if is_acknowledged && !later.contains(missing) {
+            let value = history.value_name(*missing);
+            sentence +=
+                &format!(", so the acknowledged append of {value} by {} was lost", name(writer));
+            txns.extend((!txns.contains(&writer)).then_some(writer));
+        }
+        Some((txns, sentence))
     }
 
     /// Notes that a committed read saw an element. Returns true if its transaction is committed.

@@ -95,6 +95,8 @@ pub struct TxnHistory {
     /// True if keys certainly hold nothing at first: otherwise a value that no transaction wrote
     /// was there.
     pub(crate) starts_empty: bool,
+    /// The client of each process; empty if processes have only numbers.
+    pub(crate) clients: Vec<String>,
     versions: Vec<(KeyId, u32)>,
     by_value: HashMap<(KeyId, u32), Version>,
 }
@@ -261,6 +263,19 @@ impl TxnHistory {
         let names = elements[skipped..].iter().map(|element| self.value_name(*element));
         let names: Vec<_> = (skipped > 0).then_some("..").into_iter().chain(names).collect();
         format!("[{}]", names.join(" "))
+    }
+
+    /// Two lists for people, each from just before their first difference.
+    pub(crate) fn difference_texts(&self, lists: [&[Version]; 2]) -> [String; 2] {
+        let common = lists[0].iter().zip(lists[1]).take_while(|(one, other)| one == other).count();
+        let first = common.saturating_sub(1);
+        lists.map(|list| {
+            let end = list.len().min(first + SHOWN_ELEMENTS_MAX);
+            let mut names: Vec<&str> = Vec::from_iter((first > 0).then_some(".."));
+            names.extend(list[first..end].iter().map(|element| self.value_name(*element)));
+            names.extend((end < list.len()).then_some(".."));
+            format!("[{}]", names.join(" "))
+        })
     }
 
     /// All operations, one transaction after the other.

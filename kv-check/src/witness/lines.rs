@@ -27,8 +27,7 @@ use serde::Serialize;
 use crate::explain::{is_initial, view};
 use crate::format::{Recorded, Recording};
 use crate::history::History;
-use crate::names::Names;
-use crate::object::{Call, Object, Visitor, visit_objects};
+use crate::object::{Call, Visitor, visit_objects};
 use crate::operation::{self, Operation};
 use crate::recording::Finding;
 use crate::report::Verdict;
@@ -178,12 +177,11 @@ struct Lines<'o, W> {
 }
 
 impl<W: Write> Visitor for Lines<'_, W> {
-    fn visit<O: Object>(
+    fn visit_calls<A>(
         &mut self,
-        object: &O,
         name: &str,
-        calls: &[Call<O::Action>],
-        names: &Names,
+        calls: &[Call<A>],
+        describe: impl Fn(&A) -> (String, String),
     ) {
         let order = self.orders.get(name).map(Vec::as_slice).unwrap_or_default();
         let mut by_invocation: BTreeMap<u64, usize> = BTreeMap::new();
@@ -191,7 +189,7 @@ impl<W: Write> Visitor for Lines<'_, W> {
         for (position, &index) in order.iter().enumerate() {
             let Some(&number) = by_invocation.get(&index) else { continue };
             let call = &calls[number];
-            let (operation, result) = object.describe(&call.action, names);
+            let (operation, result) = describe(&call.action);
             let (key, operation, result) = (name, &operation[..], &result[..]);
             let process = call.caller.number();
             let line = Line { key, position, index, process, operation, result };

@@ -15,5 +15,6 @@ fn a_scenario_written_from_scratch_passes() {
 
 #[test]
 fn the_sample_histories_get_their_verdicts() {
+    run_page("docs/guide/checking.md", "");
     run_page("docs/internals/histories.md", "");
 }

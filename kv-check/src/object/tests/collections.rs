@@ -164,7 +164,7 @@ fn reads_of_a_counter_agree_on_an_order() {
     assert_eq!(judge(&calls, 100), (Decision::Violated(()), none));
     calls[3].action = read(3);
     assert_eq!(judge(&calls, 100), (Decision::Holds(Some(vec![0, 2, 1, 3])), vec![]));
-    calls.extend((11..41).map(|at| call(at, PENDING, CounterAction::Add(2))));
+    calls.extend((11..41).map(|at| call(at, PENDING, CounterAction::Add(2 * i64::from(at)))));
     calls.push(call(50, 51, read(4)));
     let given_up = vec![format!("{bounds} the search for a total order exceeded its budget")];
     assert_eq!(judge(&calls, 0), (Decision::Unknown, given_up));

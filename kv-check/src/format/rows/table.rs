@@ -1,0 +1,121 @@
+//! Splitting JSON and CSV files into records of named cells.
+
+use std::collections::BTreeMap;
+
+use serde_json::value::RawValue;
+
+use super::row::Field;
+use super::value;
+use crate::format::edn_events::keys_of_json;
+use crate::format::events::at_line;
+use crate::parse::ParseError;
+
+/// The names and canonical JSON texts of a record's fields. An empty CSV cell is `null`.
+pub(super) type Cells<'n> = Vec<(&'n str, String)>;
+/// Takes a record with its line, or the reason why a part of the file is none.
+type Sink<'s> = dyn FnMut(Result<(usize, Cells<'_>), ParseError>) + 's;
+
+/// Returns true if the first record has the fields of this format.
+pub(in crate::format) fn is_rows(text: &str) -> bool {
+    let names: Vec<&str> = keys_of_json(text).unwrap_or_else(|| {
+        let header = header_of(text);
+        let names = header.split(char::from(delimiter_of(header)));
+        names.map(|name| name.trim().trim_matches('"')).collect()
+    });
+    let has = |field: Field| names.iter().any(|name| Field::of(name) == Some(field));
+    let is_event = names.contains(&"type") && (names.contains(&"f") || names.contains(&"value"));
+    let is_row = has(Field::Start) || (names.contains(&"client") && names.len() > 1);
+    is_row && !(is_event && names.contains(&"process"))
+}
+
+fn header_of(text: &str) -> &str {
+    text.trim_start().lines().next().unwrap_or_default()
+}
+
+fn delimiter_of(header: &str) -> u8 {
+    [b',', b';', b'\t'].into_iter().find(|byte| header.as_bytes().contains(byte)).unwrap_or(b',')
+}
+
+pub(super) fn read(text: &str, sink: &mut Sink<'_>) {
+    if text.trim_start().starts_with(['{', '[']) {
+        read_json(text, sink);
+    } else if !text.trim().is_empty() {
+        read_csv(text, sink);
+    }
+}
+
+/// Reads objects, or arrays of them, with any line breaks.
+fn read_json(text: &str, sink: &mut Sink<'_>) {
+    let (mut line, mut offset) = (1, 0);
+    for json in serde_json::Deserializer::from_str(text).into_iter::<&RawValue>() {
+        let json = match json {
+            Ok(json) => json,
+            Err(error) => return sink(Err(syntax_error(&error))),
+        };
+        for record in serde_json::from_str(json.get()).unwrap_or_else(|_| vec![json]) {
+            let start = record.get().as_ptr().addr() - text.as_ptr().addr();
+            line += memchr::memchr_iter(b'\n', &text.as_bytes()[offset..start]).count();
+            offset = start;
+            let Ok(fields) = serde_json::from_str::<BTreeMap<String, &RawValue>>(record.get())
+            else {
+                sink(Err(at_line(line, "expected a JSON object for each operation".to_owned())));
+                continue;
+            };
+            let cells = fields.iter().map(|(name, json)| {
+                // Rounding a time to floating point could merge it with another.
+                let is_time = matches!(Field::of(name), Some(Field::Start | Field::End));
+                let text = if is_time { Ok(json.get().to_owned()) } else { value::canonical(json) };
+                let invalid =
+                    |why| at_line(line, format!("expected a JSON value in {name:?}: {why}"));
+                Ok((name.as_str(), text.map_err(invalid)?))
+            });
+            sink(cells.collect::<Result<_, _>>().map(|cells| (line, cells)));
+        }
+    }
+}
+
+fn syntax_error(error: &serde_json::Error) -> ParseError {
+    let reason = error.to_string();
+    let reason = reason.rsplit_once(" at line ").map_or(&*reason, |(reason, _)| reason);
+    let expected = format!("expected JSON, so the rest of the file was not read: {reason}");
+    ParseError { line: error.line().max(1), column: error.column().max(1), expected }
+}
+
+fn read_csv(text: &str, sink: &mut Sink<'_>) {
+    let mut builder = csv::ReaderBuilder::new();
+    builder.delimiter(delimiter_of(header_of(text))).has_headers(false).flexible(true);
+    let mut header: Option<csv::StringRecord> = None;
+    let (mut line, mut offset) = (1, 0);
+    for record in builder.from_reader(text.as_bytes()).into_records() {
+        let record = match record {
+            Ok(record) => record,
+            Err(error) => return sink(Err(at_line(line, format!("expected CSV: {error}")))),
+        };
+        // The reader's position is that of the line breaks before the record.
+        let position = record.position().map_or(offset, |position| position.byte() as usize);
+        let start = text.len() - text[position..].trim_start_matches(['\r', '\n']).len();
+        line += memchr::memchr_iter(b'\n', &text.as_bytes()[offset..start]).count();
+        offset = start;
+        if record.iter().all(|cell| cell.trim().is_empty()) {
+            continue;
+        }
+        // Concatenated files repeat their header.
+        let names = header.get_or_insert_with(|| record.clone());
+        if *names == record {
+            continue;
+        }
+        if names.len() != record.len() {
+            let what =
+                format!("expected {} cells, as in the header; found {}", names.len(), record.len());
+            sink(Err(at_line(line, what)));
+            continue;
+        }
+        let json =
+            |cell: &str| if cell.is_empty() { "null".to_owned() } else { value::of_cell(cell) };
+        // A header like `client, start` shows that the spaces are only for the eye.
+        let cells = names.iter().zip(&record).map(|(name, cell)| {
+            (name.trim(), json(if name.trim() == name { cell } else { cell.trim() }))
+        });
+        sink(Ok((line, cells.collect())));
+    }
+}

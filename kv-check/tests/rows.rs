@@ -1,0 +1,126 @@
+//! The `operations` format from the command line.
+
+use std::fs;
+
+use crate::cli::expect;
+
+const HEADER: &str = "client,start,end,key,op,input,output,status\n";
+
+#[track_caller]
+fn expect_rows(rows: &str, code: i32, part: &str) {
+    expect(&["-"], &format!("{HEADER}{rows}"), code, part);
+}
+
+#[test]
+fn several_files_and_directories_form_one_history() {
+    let directory = tempfile::tempdir().unwrap();
+    let path = |name: &str| directory.path().join(name).to_str().unwrap().to_owned();
+    let [ann, bob, faults, page] = ["ann.csv", "bob.jsonl", "faults.jsonl", "page.html"].map(path);
+    fs::write(&ann, format!("{HEADER}ann,1.5,2,k,put,1,,\nann,3,4,k,put,2,,\n")).unwrap();
+    fs::write(&bob, r#"{"client":"bob","start":5,"end":6,"key":"k","op":"get","output":1}"#)
+        .unwrap();
+    fs::write(&faults, r#"{"fault":"kill n1","start":4.5}"#).unwrap();
+    fs::write(path("idle.jsonl"), "").unwrap();
+    expect(&[&ann], "", 0, "holds");
+    expect(&[&ann, &bob, &ann, "--report", &page], "", 1, "> client bob: get => \"1\" [5 - 6]");
+    assert!(fs::read_to_string(&page).unwrap().contains("client ann"));
+    expect(
+        &[&path("")],
+        "",
+        1,
+        "client ann wrote \"2\" [3 - 4]; the last fault before that was \"kill n1\" at 4.5.",
+    );
+    expect(&[&path(""), "--report", &bob], "", 2, "would overwrite the history");
+    fs::write(&bob, "\n{\"client\":\"bob\",\"start\":5,\"end\":").unwrap();
+    expect(&[&ann, &bob], "", 2, &format!("(line 2 of {bob})"));
+}
+
+#[test]
+fn outcomes_have_their_meanings() {
+    let read = "b,5,6,k,get,,1,\n";
+    expect_rows(&format!("a,1,2,k,put,1,,fail\n{read}"), 1, "VIOLATED");
+    expect_rows(&format!("a,1,2,k,put,1,,unknown\nb,3,4,k,get,,,\n{read}"), 0, "holds");
+    expect_rows(&format!("a,1,2,k,cas,\"[null, 1]\",True,\n{read}"), 0, "holds");
+    expect_rows("a,1,2,k,cas,\"[null, 1]\",false,\n", 1, "VIOLATED");
+    expect_rows("a,1,2,k,put,1,,\na,3,4,k,delete,,0,\n", 1, "VIOLATED");
+    expect_rows("a,1,2,k,put,1,,\na,2,3,k,get,,,\n", 0, "count as concurrent with it: 1");
+}
+
+#[test]
+fn other_built_in_models_are_detected() {
+    expect_rows("a,1,2,q,enqueue,1,,\na,3,4,q,enqueue,2,,\nb,5,6,q,dequeue,,2,\n", 1, "client b: ");
+    expect_rows("a,1,2,x,acquire,,,\nb,3,4,y,acquire,,,\n", 0, "2 mutex");
+    expect_rows("a,1,2,c,add,2,,\nb,3,4,c,get,,2,\n", 0, "1 counter");
+    expect_rows("a,1,2,s,append,x,,\na,3,4,s,append,y,,\nb,5,6,s,get,,yx,\n", 1, "strings");
+    let append = r#"{"client":"a","start":1,"end":2,"op":"txn","input":[["append","k",1]],"output":[["append","k",1]]}"#;
+    let read = r#"{"client":"b","start":3,"end":4,"op":"txn","input":[["r","k",null]],"output":[["r","k",[]]]}"#;
+    expect(&["-"], &format!("{append}\n{read}"), 1, "T2 of client b");
+}
+
+#[test]
+fn a_row_that_could_be_misread_gets_no_verdict() {
+    for (rows, part) in [
+        ("a,10,2,k,put,1,,", "not a duration"),
+        ("a,1,2,k,put,1,false,", "set its status to fail"),
+        ("a,1,2,k,acquire,,false,", "set its status to fail"),
+        ("a,1,2,k,put,,,", "the value in the field input"),
+        ("a,1,2,,get,k,,", "no input for get"),
+        ("a,1,2,k,incr,1,1,", "--model-command"),
+        ("a,1,2,k,put,1,,error", "fail (certainly no effect)"),
+        ("a,1,,k,get,,1,", "an end for an operation with an output"),
+        ("a,1,2,k,put,1,,\nb,3,4,,get,,1,", "a key, as other rows have"),
+        ("a,1,2,k,put,1,,,", "8 cells"),
+        ("a,1700000000,1700000001,k,get,,,\nb,1700000000000,1700000000001,k,get,,,", "one unit"),
+    ] {
+        expect_rows(rows, 2, part);
+    }
+    let put = r#"{"client":1,"start":1,"end":2,"op":"put","input":1}"#;
+    let get =
+        |rest: &str| format!("{put}\n{{\"client\":1,\"start\":3,\"end\":4,\"op\":\"get\"{rest}}}");
+    expect(&["-"], &get(""), 4, "without an output: 1, first in line 2");
+    expect(&["-"], &get(r#","value":2"#), 2, "--ignore-field \"value\"");
+    expect(&["-"], &get(r#","output":"1""#), 2, "one JSON type");
+    expect(&["-"], &get(r#","output":1.0,"node":"n1""#), 0, "holds");
+    let long =
+        get(r#","output":100000000000000000000001"#).replace(":1}", ":100000000000000000000002}");
+    expect(&["-"], &long, 1, "VIOLATED");
+    expect(
+        &["-"],
+        &get(&format!(",\"output\":{}{}", "[".repeat(9_999), "]".repeat(9_999))),
+        2,
+        "too deeply",
+    );
+}
+
+/// Twenty clients that write five values, with `tail` after them.
+fn hard_history(tail: &str) -> String {
+    let row = |number: u32| {
+        let (name, values) = if number % 2 == 0 {
+            ("put", format!("{},", number % 5))
+        } else {
+            ("get", format!(",{}", number % 5))
+        };
+        format!("{},{},{},k,{name},{values},\n", number % 20, 10 * number, 10 * number + 195)
+    };
+    HEADER.to_owned() + &(0..2_000).map(row).collect::<String>() + tail
+}
+
+#[test]
+fn a_stale_read_is_found_without_a_search() {
+    let tail = "a,30000,30001,k,put,0,,\na,30002,30003,k,put,1,,\na,30004,30005,k,get,,0,\n";
+    let sentence = "First, client a wrote \"0\" [30000 - 30001], then client a wrote \"1\" [30002 - 30003], and later \
+                    client a read \"0\" [30004 - 30005]; but nobody had written that again.";
+    expect(&["-", "--budget-steps", "0"], &hard_history(tail), 1, sentence);
+}
+
+#[test]
+fn the_memory_limit_gives_no_verdict_but_advice() {
+    let append = |number: u32| format!("{number},1,2,k,append,{},,\n", number % 2);
+    let text = HEADER.to_owned()
+        + &(0..40).map(append).collect::<String>()
+        + "a,3,4,k,get,,"
+        + &"01".repeat(20)
+        + ",";
+    expect(&["-"], &text, 0, "holds");
+    expect(&["-", "--memory", "1KiB"], &text, 4, "raise --memory");
+}
