@@ -174,3 +174,44 @@ fn a_test_without_permissions_is_no_pass() {
     );
     assert!(!stale.exists());
 }
+
+#[test]
+#[ignore = "needs redis-server"]
+fn two_servers_that_do_not_replicate_are_a_split_brain() {
+    let directory = tempfile::tempdir().unwrap();
+    let servers = ["one.log", "two.log"].map(|name| Redis::start(&directory.path().join(name)));
+    servers.iter().for_each(|redis| assert_eq!(redis.connect().say("PING"), "PONG"));
+    let url = format!("redis://127.0.0.1:{},127.0.0.1:{}/2", servers[0].port, servers[1].port);
+    let mut command = verify(&[&url, "--seconds", "2", "--workload", "register", "--out"]);
+    let report = report(&command.arg(directory.path()).output().unwrap(), 1);
+    assert!(report["workloads"][0]["explanation"].as_str().unwrap().contains(" ms]"), "{report}");
+    assert!(
+        fs::read_to_string(directory.path().join("register.jsonl"))
+            .unwrap()
+            .contains(r#""applied":true"#)
+    );
+}
+
+#[test]
+#[ignore = "needs redis-server"]
+fn an_outage_is_measured_and_can_fail_the_test() {
+    let directory = tempfile::tempdir().unwrap();
+    let redis = Redis::start(&directory.path().join("redis.log"));
+    assert_eq!(redis.connect().say("PING"), "PONG");
+    let url = &format!("redis://127.0.0.1:{}", redis.port);
+    let command = verify(&[url, "--seconds", "3", "--min-ok", "1", "--max-write-stall", "1500ms"]);
+    let output = under_faults(command, &directory.path().join("out"), |_| {
+        assert_eq!(Connection::to(redis.port).say("CLIENT PAUSE 2000"), "OK");
+        thread::sleep(Duration::from_millis(2_500));
+    });
+    let report = report(&output, 1);
+    assert_eq!(
+        (&report["verdict"], &report["faults_noticed"]),
+        (&"too-slow".into(), &1.into()),
+        "{report}"
+    );
+    assert!(
+        report["workloads"][1]["service"]["client_stall_ms"].as_f64() > Some(1_500.0),
+        "{report}"
+    );
+}

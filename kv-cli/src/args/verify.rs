@@ -11,7 +11,7 @@ use crate::values::duration_ms;
 /// The server to test, the load, the faults and the reports.
 #[derive(Debug, Args)]
 pub(crate) struct VerifyArgs {
-    /// Test a Redis or etcd server instead of the cluster at --endpoints: redis://USER:PASSWORD@HOST:PORT,
+    /// Test a Redis or etcd server instead of the cluster at --endpoints: redis://USER:PASSWORD@HOST:PORT,HOST:PORT,
     /// or rediss://HOST for TLS. You can also pass the password in REDISCLI_AUTH.
     /// For etcd, use etcd://USER:PASSWORD@HOST:PORT,HOST:PORT or etcds://, and ETCDCTL_PASSWORD.
     #[arg(value_name = "URL")]
@@ -31,18 +31,31 @@ pub(crate) struct VerifyArgs {
     pub(crate) fault: Option<String>,
     /// Pause before each run of the fault command.
     #[arg(long, value_name = "TIME", default_value = "5s", requires = "fault")]
-    #[arg(value_parser = |text: &str| duration_ms(text).map(Duration::from_millis))]
+    #[arg(value_parser = duration)]
     pub(crate) fault_interval: Duration,
     /// The test is inconclusive if a workload has fewer successful operations than this, or if under a tenth
     /// of them are writes.
     #[arg(long, value_name = "N", default_value_t = 100, value_parser = value_parser!(u64).range(1..))]
     pub(crate) min_ok: u64,
+    /// Fail if no write succeeds for longer than this.
+    #[arg(long, value_name = "TIME", value_parser = duration)]
+    pub(crate) max_write_stall: Option<Duration>,
+    /// Fail if any client has no success for longer than this.
+    #[arg(long, value_name = "TIME", value_parser = duration)]
+    pub(crate) max_client_stall: Option<Duration>,
+    /// Fail if the 99th percentile of the latency of successful operations is higher than this.
+    #[arg(long, value_name = "TIME", value_parser = duration)]
+    pub(crate) max_latency: Option<Duration>,
     /// Write each workload's history and HTML report, and junit.xml, to this directory. Without it, they are
     /// saved only after a violation, to a temporary directory.
     #[arg(long, value_name = "DIRECTORY")]
     pub(crate) out: Option<PathBuf>,
     #[command(flatten)]
     pub(crate) tls: SourceTls,
+}
+
+fn duration(text: &str) -> Result<Duration, String> {
+    duration_ms(text).map(Duration::from_millis)
 }
 
 /// An unset variable in a CI script must not become a test that passes without faults.
@@ -53,7 +66,7 @@ fn command(text: &str) -> Result<String, &'static str> {
 /// A workload.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Workload {
-    /// Gets and puts of a few keys, checked for linearizability.
+    /// Gets, puts and compare-and-swaps of a few keys, checked for linearizability.
     Register,
     /// Transactions that read and append to lists, checked for strict serializability.
     Transactions,

@@ -1,6 +1,5 @@
 //! A blocking gRPC client for an etcd cluster.
 
-use std::hash::{BuildHasher as _, RandomState};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -68,11 +67,8 @@ impl Remote {
                 (scheme == "etcds").then(|| Tls::new(host, args)).transpose()?,
             ))
         };
-        let mut endpoints: Vec<_> =
+        let endpoints: Vec<_> =
             places.trim_end_matches('/').split(',').map(endpoint).collect::<Result<_, _>>()?;
-        // The clients of a test must not all see the same node.
-        let first: usize = RandomState::new().hash_one(0) as usize % endpoints.len();
-        endpoints.rotate_left(first);
         let decoded = |text: &str| percent_decode_str(text).decode_utf8_lossy().into_owned();
         let login: Option<AuthenticateRequest> =
             (!login.is_empty()).then(|| match login.split_once(':') {
@@ -91,6 +87,13 @@ impl Remote {
             time_limit,
             connection: None,
         })
+    }
+
+    /// Spreads the clients of a test over the endpoints.
+    pub(crate) fn for_client(mut self, number: usize) -> Self {
+        let first = number % self.endpoints.len();
+        self.endpoints.rotate_left(first);
+        self
     }
 
     /// Calls a method such as `KV/Range`. The request is sent at most once.

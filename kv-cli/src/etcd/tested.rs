@@ -83,6 +83,16 @@ impl Target for Remote {
         self.call::<PutResponse>("KV/Put", &put(key, value.to_owned().into())).map(drop)
     }
 
+    fn cas(&mut self, key: &str, expected: &str, value: &str) -> Result<bool, Unsuccessful> {
+        let compare = Compare {
+            key: key.to_owned().into(),
+            target: compare_target::VALUE,
+            value: expected.to_owned().into(),
+            ..Compare::default()
+        };
+        Ok(self.txn(vec![compare], vec![put(key, value.to_owned().into()).into()])?.succeeded)
+    }
+
     fn transact(&mut self, steps: &[Step]) -> Result<Vec<Vec<Bytes>>, Unsuccessful> {
         (0..ATTEMPTS_MAX).find_map(|_| self.attempt(steps).transpose()).unwrap_or_else(|| {
             let failure: Box<Failure> =

@@ -4,6 +4,7 @@
 mod faults;
 mod recorder;
 mod report;
+mod service;
 mod target;
 
 use std::fs::{self, File};
@@ -27,6 +28,7 @@ use crate::{etcd, notation, output, progress};
 use faults::Faults;
 use recorder::{Counts, Recorder, Worker};
 use report::{Checked, Verdict};
+use service::Service;
 pub(crate) use target::{Step, Target, Unsuccessful};
 
 /// The histories stay in memory, so a long test paces its clients to about this many operations per workload.
@@ -59,37 +61,50 @@ pub(crate) fn run(
     }
     let seed: u64 = RandomState::new().hash_one(std::process::id());
     let prefix: String = format!("kv-verify/{seed:016x}/");
-    let connect = || -> Result<Box<dyn Target>, Failure> {
+    let connect = |number: usize| -> Result<Box<dyn Target>, Failure> {
         Ok(match &args.url {
             Some(url) if etcd::is_url(url) => {
-                Box::new(etcd::Remote::new(url, &args.tls, session.time_limit)?)
+                Box::new(etcd::Remote::new(url, &args.tls, session.time_limit)?.for_client(number))
             }
-            Some(url) => Box::new(Tested::new(url, &args.tls, session.time_limit)?),
+            Some(url) => Box::new(Tested::new(url, &args.tls, session.time_limit, number)?),
             None => Box::new(session.another_client()?),
         })
     };
     // A delete needs the same permission as a write, and leaves nothing behind if the test cannot start.
-    let mut cleaner: Box<dyn Target> = connect()?;
+    let mut cleaner: Box<dyn Target> = connect(0)?;
     let probe = cleaner.get(&prefix).and_then(|_| cleaner.delete(std::slice::from_ref(&prefix)));
     probe.map_err(|error| *error.failure)?;
     if args.workload != Some(Workload::Register) {
         cleaner.transact(&[Step::Read(prefix.clone())]).map_err(|error| *error.failure)?;
     }
 
+    // Some Redis-compatible servers and proxies have no WATCH.
+    let has_cas =
+        args.workload != Some(Workload::Transactions) && cleaner.cas(&prefix, "0", "0").is_ok();
+    if !has_cas && args.workload != Some(Workload::Transactions) {
+        output::warn(
+            session,
+            "the server has rejected a compare-and-swap, so the test does without",
+        );
+    }
+
     let workloads = Workload::value_variants()
         .iter()
         .filter(|it| args.workload.is_none_or(|only| only == **it));
     let recorders: Vec<Recorder> =
-        workloads.map(|workload| Recorder::new(*workload, &prefix)).collect();
+        workloads.map(|workload| Recorder::new(*workload, &prefix, has_cas)).collect();
     let places = recorders.iter().flat_map(|recorder| (0..args.clients).map(move |_| recorder));
-    let mut workers: Vec<Worker<'_>> =
-        places.map(|it| Ok(it.worker(connect()?))).collect::<Result<_, Failure>>()?;
+    let mut workers: Vec<Worker<'_>> = places
+        .enumerate()
+        .map(|(number, it)| Ok(it.worker(connect(number)?)))
+        .collect::<Result<_, Failure>>()?;
     let signals = Signals::catch()
         .map_err(|error| Failure::Usage(format!("cannot handle signals: {error}")))?;
     let (fault_count, mut problem) =
         load(session, args, (&recorders, &mut workers), &signals, seed);
 
-    let counts: Vec<Counts> = recorders.iter().map(Recorder::counts).collect();
+    let measured: Vec<(Counts, Service)> =
+        recorders.iter().map(|it| (it.counts(), it.service())).collect();
     let mut patience =
         Patience { time: session.time_limit.max(RECOVERY_MIN), signals: &signals, is_over: false };
     // Only these reads expose a write that was lost after the last random read of its key.
@@ -110,9 +125,8 @@ pub(crate) fn run(
         );
     }
 
-    let check =
-        |(recorder, counts)| Checked::new(recorder, counts, args.min_ok, problem.as_deref());
-    let all: Vec<Checked> = recorders.iter().zip(counts).map(check).collect();
+    let check = |(recorder, measured)| Checked::new(recorder, measured, args, problem.as_deref());
+    let all: Vec<Checked> = recorders.iter().zip(measured).map(check).collect();
     let saved: io::Result<Option<PathBuf>> = save(args, &all);
     let directory: Option<&Path> = saved.as_ref().ok().and_then(Option::as_deref);
     let code: ExitCode = report::print(&all, fault_count, directory, session.style, out)?;

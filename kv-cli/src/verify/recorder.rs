@@ -4,14 +4,16 @@
 //! are unknown. An operation is recorded before it is sent and after it is answered, under one lock, so the order of
 //! the events never contradicts real time.
 
+use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::sync::{Mutex, MutexGuard, PoisonError};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
-use kv_check::{EventKind, History, MicroOp, Model, Observed, Process};
+use kv_check::{EventKind, Expect, History, MicroOp, Model, Observed, Process};
 use kv_client::Bytes;
 use kv_types::rng::Rng;
 
+use super::service::{Attempt, Service};
 use super::target::{Step, Target, Unsuccessful};
 use crate::args::Workload;
 use crate::failure::Failure;
@@ -41,6 +43,11 @@ struct State {
     last_failure: Option<Box<Failure>>,
     value_count: u64,
     process_count: u64,
+    attempts: Vec<Attempt>,
+    /// The start of each fault.
+    faults: Vec<Duration>,
+    /// The value that was last written to each register, which a compare-and-swap expects.
+    last_values: BTreeMap<String, u64>,
 }
 
 /// The history of one workload, which all of its clients share.
@@ -49,24 +56,44 @@ pub(super) struct Recorder {
     pub(super) workload: Workload,
     prefix: String,
     began: Instant,
+    has_cas: bool,
     state: Mutex<State>,
+}
+
+/// The condition of a compare-and-swap, and its result once that is known.
+#[derive(Clone, Copy)]
+struct Swap {
+    expected: u64,
+    applied: Option<bool>,
 }
 
 /// One client of a workload.
 pub(super) struct Worker<'a> {
     recorder: &'a Recorder,
     pub(super) target: Box<dyn Target>,
+    client: u64,
     process: u64,
 }
 
 impl Recorder {
-    pub(super) fn new(workload: Workload, prefix: &str) -> Self {
+    pub(super) fn new(workload: Workload, prefix: &str, has_cas: bool) -> Self {
         let (transactions, counts, last_failure, value_count, process_count) = Default::default();
+        let (attempts, faults, last_values) = Default::default();
         let registers = History::new(Model::Register);
-        let state =
-            State { registers, transactions, counts, last_failure, value_count, process_count };
+        let state = State {
+            registers,
+            transactions,
+            counts,
+            last_failure,
+            value_count,
+            process_count,
+            attempts,
+            faults,
+            last_values,
+        };
         Self {
             workload,
+            has_cas,
             prefix: format!("{prefix}{}/", workload.name()),
             began: Instant::now(),
             state: state.into(),
@@ -82,7 +109,13 @@ impl Recorder {
     }
 
     pub(super) fn worker(&self, target: Box<dyn Target>) -> Worker<'_> {
-        Worker { recorder: self, target, process: self.state().new_process() }
+        let process = self.state().new_process();
+        Worker { recorder: self, target, client: process, process }
+    }
+
+    pub(super) fn service(&self) -> Service {
+        let state = self.state();
+        Service::of(&state.attempts, &state.faults)
     }
 
     pub(super) fn counts(&self) -> Counts {
@@ -114,10 +147,12 @@ impl Recorder {
     pub(super) fn mark_fault(&self, edge: &str) {
         let mut state = self.state();
         let time: u64 = self.nanos();
-        state.registers.push_fault(time, "fault command");
+        state.faults.extend((edge == "start").then(|| Duration::from_nanos(time)));
+        let name = format!("round {}", state.faults.len());
+        state.registers.push_fault(time, &name);
         _ = writeln!(
             state.transactions,
-            "{{:process :nemesis, :type :info, :f :{edge}, :value nil, :time {time}}}"
+            "{{:process :nemesis, :type :info, :f :{edge}, :value \"{name}\", :time {time}}}"
         );
     }
 
@@ -156,17 +191,26 @@ impl Worker<'_> {
         let count: u64 =
             if recorder.workload == Workload::Register { 1 } else { 1 + rng.below(STEPS_MAX) };
         let steps: Vec<Step> = (0..count).map(|_| draw(rng)).collect();
+        let expected: Option<u64> = match &steps[0] {
+            Step::Append(key, _) if recorder.has_cas && rng.below(2) == 0 => {
+                state.last_values.get(key).copied()
+            }
+            _ => None,
+        };
         drop(state);
-        self.run(&steps)
+        self.run(&steps, expected)
     }
 
     /// Reads a key. Returns true if that has succeeded.
     pub(super) fn read(&mut self, key: &str) -> bool {
-        self.run(&[Step::Read(key.into())])
+        self.run(&[Step::Read(key.into())], None)
     }
 
-    fn run(&mut self, steps: &[Step]) -> bool {
-        self.record(EventKind::Invoke, steps, &[]);
+    /// With `expected`, the write of a register is a compare-and-swap.
+    fn run(&mut self, steps: &[Step], expected: Option<u64>) -> bool {
+        let mut swap: Option<Swap> = expected.map(|expected| Swap { expected, applied: None });
+        self.record(EventKind::Invoke, steps, &[], swap);
+        let start = self.recorder.began.elapsed();
         // For a register, an append stands for a put, and a list has at most one element.
         let result: Result<Vec<Vec<Bytes>>, Unsuccessful> =
             match (self.recorder.workload, &steps[0]) {
@@ -175,7 +219,15 @@ impl Worker<'_> {
                     self.target.get(key).map(|found| vec![Vec::from_iter(found)])
                 }
                 (Workload::Register, Step::Append(key, value)) => {
-                    self.target.put(key, &value.to_string()).map(|()| vec![])
+                    let written = match &mut swap {
+                        Some(Swap { expected, applied }) => {
+                            let result =
+                                self.target.cas(key, &expected.to_string(), &value.to_string());
+                            result.map(|result| *applied = Some(result))
+                        }
+                        None => self.target.put(key, &value.to_string()),
+                    };
+                    written.map(|()| vec![])
                 }
             };
         let writes: bool = steps.iter().any(|step| matches!(step, Step::Append(..)));
@@ -184,12 +236,20 @@ impl Worker<'_> {
             Err(error) if error.may_have_applied && writes => EventKind::Info,
             Err(_) => EventKind::Fail,
         };
-        self.record(kind, steps, result.as_deref().unwrap_or_default());
+        self.record(kind, steps, result.as_deref().unwrap_or_default(), swap);
         let mut state = self.recorder.state();
+        let is_write = writes && swap.is_none_or(|swap| swap.applied == Some(true));
+        let (client, end) = (self.client, self.recorder.began.elapsed());
+        if let (Workload::Register, Step::Append(key, value), true) =
+            (self.recorder.workload, &steps[0], is_write && result.is_ok())
+        {
+            state.last_values.insert(key.clone(), *value);
+        }
+        state.attempts.push(Attempt { client, start, end, is_ok: result.is_ok(), is_write });
         match kind {
             EventKind::Ok => {
                 state.counts.ok += 1;
-                state.counts.writes += u64::from(writes);
+                state.counts.writes += u64::from(is_write);
             }
             EventKind::Info => {
                 state.counts.unknown += 1;
@@ -201,12 +261,24 @@ impl Worker<'_> {
         result.map_err(|error| state.last_failure = Some(error.failure)).is_ok()
     }
 
-    fn record(&self, kind: EventKind, steps: &[Step], results: &[Vec<Bytes>]) {
+    fn record(&self, kind: EventKind, steps: &[Step], results: &[Vec<Bytes>], swap: Option<Swap>) {
         let mut state = self.recorder.state();
         let (time, process): (u64, u64) = (self.recorder.nanos(), self.process);
         if self.recorder.workload == Workload::Register {
             let op: MicroOp = match (&steps[0], results.first()) {
-                (Step::Append(key, value), _) => MicroOp::put(key, &value.to_string()),
+                (Step::Append(key, value), _) => match swap {
+                    Some(Swap { expected, applied }) => {
+                        let expect = Expect::Value(expected.to_string());
+                        MicroOp::Cas {
+                            key: key.clone(),
+                            expect,
+                            value: value.to_string(),
+                            applied,
+                            version: None,
+                        }
+                    }
+                    None => MicroOp::put(key, &value.to_string()),
+                },
                 (Step::Read(key), None) => MicroOp::get(key),
                 (Step::Read(key), Some(found)) => {
                     let value = found.first().map_or(Observed::Absent, |it| {

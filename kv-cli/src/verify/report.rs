@@ -10,7 +10,8 @@ use kv_check::{Finding, Format, Options, Recording};
 use serde_json::{Value as Json, json};
 
 use super::recorder::{Counts, Recorder};
-use crate::args::Workload;
+use super::service::Service;
+use crate::args::{VerifyArgs, Workload};
 use crate::exit::ExitCode;
 use crate::failure::Failure;
 use crate::output::Style;
@@ -24,6 +25,8 @@ pub(super) const FILES: [&str; 5] =
 pub(super) enum Verdict {
     Pass,
     Inconclusive,
+    /// A limit on stalls or latency was exceeded.
+    TooSlow,
     Violation,
 }
 
@@ -32,6 +35,7 @@ impl Verdict {
         match self {
             Self::Pass => "pass",
             Self::Inconclusive => "inconclusive",
+            Self::TooSlow => "too-slow",
             Self::Violation => "violation",
         }
     }
@@ -41,6 +45,7 @@ impl Verdict {
 pub(super) struct Checked {
     workload: Workload,
     counts: Counts,
+    service: Service,
     history: (String, &'static str),
     recording: Recording,
     finding: Finding,
@@ -54,10 +59,11 @@ impl Checked {
     /// run as a whole cannot pass.
     pub(super) fn new(
         recorder: &Recorder,
-        counts: Counts,
-        min_ok: u64,
+        (counts, service): (Counts, Service),
+        args: &VerifyArgs,
         problem: Option<&str>,
     ) -> Self {
+        let min_ok = args.min_ok;
         let (workload, history) = (recorder.workload, recorder.history());
         // The text is checked, so that kv-check finds the same in the file.
         let (recording, guarantee) = match workload {
@@ -78,27 +84,43 @@ impl Checked {
         // The HTML report must not announce a pass either.
         doubt.iter().for_each(|doubt| recording.add_doubt(doubt.clone()));
         let finding: Finding = recording.check(&Options::default());
-        let (verdict, summary): (Verdict, String) = match (finding.verdict(), doubt) {
-            (kv_check::Verdict::Violated, _) => (Verdict::Violation, format!("NOT {guarantee}")),
-            (_, Some(doubt)) => (Verdict::Inconclusive, doubt),
-            (kv_check::Verdict::Unknown, _) => {
-                (Verdict::Inconclusive, "the check exceeded its search budget".into())
-            }
-            (kv_check::Verdict::Holds, _) => (Verdict::Pass, guarantee.into()),
-        };
-        Self { workload, counts: recorder.counts(), history, recording, finding, verdict, summary }
+        let (verdict, summary): (Verdict, String) =
+            match (finding.verdict(), service.excess(args), doubt) {
+                (kv_check::Verdict::Violated, ..) => {
+                    (Verdict::Violation, format!("NOT {guarantee}"))
+                }
+                (_, Some(excess), _) => (Verdict::TooSlow, excess),
+                (_, _, Some(doubt)) => (Verdict::Inconclusive, doubt),
+                (kv_check::Verdict::Unknown, ..) => {
+                    (Verdict::Inconclusive, "the check exceeded its search budget".into())
+                }
+                (kv_check::Verdict::Holds, ..) => (Verdict::Pass, guarantee.into()),
+            };
+        Self {
+            workload,
+            counts: recorder.counts(),
+            service,
+            history,
+            recording,
+            finding,
+            verdict,
+            summary,
+        }
     }
 
     fn test_case(&self) -> String {
-        let (message, details) =
-            (xml_escaped(&self.summary), xml_escaped(&self.finding.to_string()));
+        let (message, details) = (
+            xml_escaped(&self.summary),
+            xml_escaped(&(self.recording.report(&self.finding) + &self.service.text())),
+        );
         let body: String = match self.verdict {
             Verdict::Pass => format!("<system-out>{details}</system-out>"),
             Verdict::Inconclusive => {
                 format!(r#"<error type="inconclusive" message="{message}">{details}</error>"#)
             }
-            Verdict::Violation => {
-                format!(r#"<failure type="violation" message="{message}">{details}</failure>"#)
+            Verdict::TooSlow | Verdict::Violation => {
+                let kind = self.verdict.name();
+                format!(r#"<failure type="{kind}" message="{message}">{details}</failure>"#)
             }
         };
         format!(
@@ -115,8 +137,11 @@ pub(super) fn write_files(directory: &Path, all: &[Checked]) -> io::Result<()> {
         recording.write_page(finding, BufWriter::new(File::create(path("html"))?))?;
     }
     let count = |verdict: Verdict| all.iter().filter(|it| it.verdict == verdict).count();
-    let (tests, failures, errors) =
-        (all.len(), count(Verdict::Violation), count(Verdict::Inconclusive));
+    let (tests, failures, errors) = (
+        all.len(),
+        count(Verdict::Violation) + count(Verdict::TooSlow),
+        count(Verdict::Inconclusive),
+    );
     let cases: String = all.iter().map(Checked::test_case).collect();
     let xml: String = format!(
         "<?xml version=\"1.0\" encoding=\"UTF-8\"?>\n<testsuites>\n\
@@ -136,34 +161,52 @@ pub(super) fn print(
     let verdict: Verdict = all.iter().map(|it| it.verdict).max().unwrap_or(Verdict::Inconclusive);
     let (mut text, mut workloads): (String, Vec<Json>) = Default::default();
     for checked in all.iter().filter(|it| it.verdict == Verdict::Violation) {
-        _ = writeln!(text, "{}", checked.finding);
+        _ = writeln!(text, "{}", checked.recording.report(&checked.finding));
     }
-    for Checked {
-        workload, counts: Counts { ok, failed, unknown, .. }, verdict, summary, ..
-    } in all
-    {
+    for checked in all {
+        let Checked {
+            workload,
+            counts: Counts { ok, failed, unknown, .. },
+            service,
+            verdict,
+            summary,
+            ..
+        } = checked;
         let name: &str = workload.name();
         _ = writeln!(
             text,
             "{name:13} {ok} ok, {failed} failed, {unknown} unknown: {}",
             printable(summary)
         );
+        _ = writeln!(text, "{:13} {}", "", service.text());
         workloads.push(json!({
             "name": name, "verdict": verdict.name(), "summary": summary, "ok": ok, "failed": failed, "unknown": unknown,
+            "service": service.json(), "explanation": checked.recording.explain(&checked.finding),
         }));
     }
-    _ = writeln!(text, "faults        {fault_count}");
+    let is_noticed =
+        |round: &u64| all.iter().any(|it| it.service.noticed.get(*round as usize) == Some(&true));
+    let noticed_count = (0..fault_count).filter(is_noticed).count() as u64;
+    let remark = match fault_count - noticed_count {
+        0 => String::new(),
+        _ if noticed_count == 0 => {
+            ", but no client noticed any; check that the command has an effect".into()
+        }
+        count => format!(", of which no client noticed {count}"),
+    };
+    _ = writeln!(text, "faults        {fault_count}{remark}");
     let files: Option<String> = directory.map(crate::notation::path);
     text.extend(files.iter().map(|directory| format!("files         {directory}\n")));
     text += &format!("verdict       {}", verdict.name());
     let json: Json = json!({
-        "verdict": verdict.name(), "workloads": workloads, "faults": fault_count, "files": files,
+        "verdict": verdict.name(), "workloads": workloads, "faults": fault_count,
+        "faults_noticed": noticed_count, "files": files,
     });
     let printed: Result<ExitCode, Failure> = style.print(&text, &json, out);
     // A closed pipe counts as a success, and must not turn a violation into one.
     match verdict {
         Verdict::Pass => printed,
         Verdict::Inconclusive => Ok(ExitCode::Unknown),
-        Verdict::Violation => Ok(ExitCode::No),
+        Verdict::TooSlow | Verdict::Violation => Ok(ExitCode::No),
     }
 }

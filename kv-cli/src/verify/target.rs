@@ -1,7 +1,7 @@
 //! What a test needs of a server, and how this store provides it.
 
 use kv_client::blocking::{Client, Transaction};
-use kv_client::{Bytes, ClientError, Found, Value, WriteBatch};
+use kv_client::{Bytes, ClientError, Expect, Found, Value, WriteBatch};
 
 use crate::failure::Failure;
 
@@ -32,6 +32,9 @@ pub(crate) trait Target: Send {
 
     fn put(&mut self, key: &str, value: &str) -> Result<(), Unsuccessful>;
 
+    /// Writes `value` if the key has the value `expected`. Returns true if it had.
+    fn cas(&mut self, key: &str, expected: &str, value: &str) -> Result<bool, Unsuccessful>;
+
     /// Runs the steps atomically. Returns the list that each has read, which is empty for an append.
     fn transact(&mut self, steps: &[Step]) -> Result<Vec<Vec<Bytes>>, Unsuccessful>;
 
@@ -45,6 +48,11 @@ impl Target for Client {
 
     fn put(&mut self, key: &str, value: &str) -> Result<(), Unsuccessful> {
         Ok(Self::put(self, key.to_owned(), value.to_owned()).map(drop)?)
+    }
+
+    fn cas(&mut self, key: &str, expected: &str, value: &str) -> Result<bool, Unsuccessful> {
+        let expect = Expect::Value(Value::string(expected.to_owned()));
+        Ok(Self::cas(self, key.to_owned(), expect, value.to_owned())?.applied)
     }
 
     fn transact(&mut self, steps: &[Step]) -> Result<Vec<Vec<Bytes>>, Unsuccessful> {
