@@ -13,6 +13,7 @@ use kv_check::{ParseError, Reading, Recording};
 const NAMES: [&str; 5] =
     ["history.edn", "history.json", "history.bincode", "history.txt", "jepsen.log"];
 
+const EXTENSIONS: [&str; 5] = ["jsonl", "ndjson", "json", "csv", "tsv"];
 const START_BYTES: u64 = 16 * 1024;
 
 /// A history as it was saved.
@@ -33,21 +34,26 @@ pub(crate) struct Merged {
 impl Merged {
     /// Returns none unless the arguments name several files or a directory, and a file has that format.
     pub(crate) fn open(arguments: &[PathBuf], reading: &Reading) -> Result<Option<Self>> {
-        let mut paths: Vec<PathBuf> = Vec::new();
+        let (mut paths, mut skipped): (Vec<PathBuf>, Vec<PathBuf>) = Default::default();
         for path in arguments {
             match path.is_dir() && !NAMES.iter().any(|name| path.join(name).is_file()) {
-                true => paths.extend(
-                    files_in(path, &["jsonl", "ndjson", "json", "csv", "tsv"]).unwrap_or_default(),
-                ),
+                true => collect(path, &mut paths, &mut skipped),
                 false => paths.push(path.clone()),
             }
         }
-        let has_format =
-            |path: &PathBuf| start_of(path).is_some_and(|text| reading.is_operations(&text));
+
         // A pipe cannot be read twice, so only --format can tell what it has.
         let is_told = reading.has_custom_model || reading.is_operations("");
-        if paths == arguments[..1] || !(is_told || paths.iter().any(has_format)) {
+        if paths == arguments[..1]
+            || !(is_told || paths.iter().any(|path| has_operations(path, reading)))
+        {
             return Ok(None);
+        }
+        for path in skipped {
+            crate::output::warn(&format!(
+                "warning: {} is not in the operations format, and was skipped",
+                path.display()
+            ));
         }
         let mut known: BTreeSet<PathBuf> = BTreeSet::new();
         paths.retain(|path| known.insert(fs::canonicalize(path).unwrap_or_else(|_| path.clone())));
@@ -67,6 +73,29 @@ impl Merged {
     }
 }
 
+/// Finds the files of a history in a directory and below it. One with a name like `a.jsonl.gz` counts even if it cannot
+/// be read, so that it gives an error instead of a verdict on the rest.
+fn collect(directory: &Path, paths: &mut Vec<PathBuf>, skipped: &mut Vec<PathBuf>) {
+    let Ok(entries) = entries_of(directory) else { return paths.push(directory.to_owned()) };
+    for path in entries {
+        let name = path.file_name().unwrap_or_default().to_string_lossy().to_lowercase();
+        let has_extension = name.split('.').skip(1).any(|part| EXTENSIONS.contains(&part));
+        if name.starts_with('.') || name.ends_with(".html") {
+            continue;
+        } else if path.is_dir() && !path.is_symlink() {
+            collect(&path, paths, skipped);
+        } else if has_extension || has_operations(&path, &Reading::default()) {
+            paths.push(path);
+        } else {
+            skipped.push(path);
+        }
+    }
+}
+
+fn has_operations(path: &Path, reading: &Reading) -> bool {
+    start_of(path).is_some_and(|text| reading.is_operations(&text))
+}
+
 /// The text of a regular file, or of as much of it as shows its format.
 fn start_of(path: &Path) -> Option<String> {
     let file = File::open(Some(path).filter(|path| path.is_file())?).ok()?;
@@ -77,13 +106,10 @@ fn start_of(path: &Path) -> Option<String> {
     text.or_else(|| kv_text::decode(fs::read(path).ok()?).ok())
 }
 
-fn files_in(directory: &Path, extensions: &[&str]) -> Result<Vec<PathBuf>> {
+fn entries_of(directory: &Path) -> Result<Vec<PathBuf>> {
     let entries = fs::read_dir(directory).context("cannot read the history")?;
     let mut files: Vec<PathBuf> =
         entries.map(|entry| entry.map(|entry| entry.path())).collect::<io::Result<_>>()?;
-    files.retain(|file| {
-        file.extension().is_some_and(|extension| extensions.iter().any(|it| extension == *it))
-    });
     files.sort_unstable();
     Ok(files)
 }
@@ -124,7 +150,8 @@ fn folder(path: &Path) -> Result<Input> {
     if let Some(file) = NAMES.iter().map(|name| path.join(name)).find(|file| file.is_file()) {
         return input(bytes(&file)?);
     }
-    let files = files_in(path, &["log"])?;
+    let mut files = entries_of(path)?;
+    files.retain(|file| file.extension().is_some_and(|extension| extension == "log"));
     let logs = files.iter().map(|file| bytes(file)).collect::<Result<Vec<_>>>()?;
     if logs.is_empty() || !logs.iter().all(|log| log.is_empty() || is_cobra(log)) {
         bail!(

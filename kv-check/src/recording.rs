@@ -17,8 +17,8 @@ use crate::object::{
 use crate::report::{ADVICE, Report, Verdict, as_count, printable};
 use crate::timeline::Timeline;
 use crate::transactions::{
-    Cases, Level, Rules, TxnReport, Variant, bank, check_cases, check_transactions, long_fork,
-    session_guarantees,
+    Cases, Level, Rules, SPLIT_SESSION, TxnReport, Variant, bank, check_cases, check_transactions,
+    long_fork, session_guarantees,
 };
 use crate::window::{self, ObjectWindow};
 use crate::witness;
@@ -83,6 +83,12 @@ impl Recording {
         let mut finding = self.find(options);
         if let (true, Finding::Transactions(report)) = (self.1.is_timeless, &mut finding) {
             report.forget_time();
+        }
+        if let (Recorded::Transactions(history), Finding::Transactions(report)) =
+            (&self.0, &mut finding)
+            && history.has_split_session()
+        {
+            report.forget_sessions();
         }
         self.with_doubts(finding)
     }
@@ -371,6 +377,26 @@ impl Objects {
 }
 
 impl TxnReport {
+    /// The order within sessions is incomplete, so a level that keeps it holds only as part of a real-time level.
+    fn forget_sessions(&mut self) {
+        let holding = self.levels.iter().filter(|known| known.verdict == Verdict::Holds);
+        let timed: Vec<Level> =
+            holding.map(|it| it.level).filter(|it| it.cycles().1 == Variant::RealTime).collect();
+        for known in
+            self.levels.iter_mut().filter(|known| known.level.cycles().1 == Variant::Process)
+        {
+            if known.verdict == Verdict::Holds
+                && !timed.iter().any(|level| level.implies(known.level))
+            {
+                known.verdict = Verdict::Unknown;
+            }
+        }
+        if self.verdict != self.verdict_of(self.level) {
+            self.verdict = Verdict::Unknown;
+            self.reason = Some(SPLIT_SESSION.to_owned());
+        }
+    }
+
     /// Nothing is known of real time, so no level that keeps it is known to hold.
     fn forget_time(&mut self) {
         let keeps_time = |level: Level| level.cycles().1 == Variant::RealTime;

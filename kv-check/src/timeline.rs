@@ -117,8 +117,12 @@ impl Timeline {
         if notation == Notation::Nanoseconds && (first < 0 || !is_whole) {
             self.notation = Notation::Number;
         }
-        self.origin = if self.notation == Notation::Nanoseconds { 0 } else { first };
+        // JSON reports have these numbers, which should be those of the file.
+        self.origin = first.min(0);
         self.scale = if is_whole { BILLION } else { 1 };
+        if last / self.scale > u64::MAX.into() {
+            self.origin = first;
+        }
         while (last - self.origin) / self.scale > u64::MAX.into() {
             self.scale *= 10;
         }

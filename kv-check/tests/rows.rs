@@ -31,6 +31,9 @@ fn several_files_and_directories_form_one_history() {
         "client ann wrote \"2\" [3 - 4]; the last fault before that was \"kill n1\" at 4.5.",
     );
     expect(&[&path(""), "--report", &bob], "", 2, "would overwrite the history");
+    fs::create_dir(path("old")).unwrap();
+    fs::rename(&bob, path("old/bob.log")).unwrap();
+    expect(&[&path("")], "", 1, "client bob");
     fs::write(&bob, "\n{\"client\":\"bob\",\"start\":5,\"end\":").unwrap();
     expect(&[&ann, &bob], "", 2, &format!("(line 2 of {bob})"));
 }
@@ -123,4 +126,40 @@ fn the_memory_limit_gives_no_verdict_but_advice() {
         + ",";
     expect(&["-"], &text, 0, "holds");
     expect(&["-", "--memory", "1KiB"], &text, 4, "raise --memory");
+}
+
+#[test]
+fn cells_and_other_models_mean_what_a_recorder_would_expect() {
+    expect_rows(
+        "a,1,2,k,put,1.50,,\nb,3,4,k,cas,\"[1.5, true]\",True,\nb,5,6,k,get,,True,\n",
+        0,
+        "holds",
+    );
+    expect_rows("a,1,2,k,cas,\"[null,\"\"\"\"]\",true,\n", 2, "no empty string");
+    expect_rows("a,1,2,s,add,1,,\nb,3,4,s,read,,[],\nb,5,6,s,read,,[1],\n", 1, "VIOLATED");
+    expect_rows("a,1,2,c,add,1,,\nb,3,4,c,read,,,\n", 1, "VIOLATED");
+    expect_rows("a,1,2,c,add,1,1,\n", 2, "no output for add");
+    expect_rows("a,1,2,,acquire,L1,,\n", 2, "the name of a lock");
+    expect(
+        &["-", "--skip-unknown"],
+        &format!("{HEADER}a,1,2,k,put,2,1,\nb,3,4,k,get,,2,\n"),
+        2,
+        "no output for put",
+    );
+    expect(&["-", "--json"], &format!("{HEADER}a,70,80,k,get,,2,\n"), 1, r#""invoked_ns":70"#);
+}
+
+#[test]
+fn a_client_is_one_session_and_keys_start_empty() {
+    let txn = |[start, end]: [u32; 2], step: &str, rest: &str| {
+        format!(
+            r#"{{"client":"a","start":{start},"end":{end},"op":"txn","input":[{step}],"output":[{step}]{rest}}}"#
+        )
+    };
+    let (write, read) = (txn([1, 3], r#"["w","x",1]"#, ""), txn([7, 8], r#"["r","x",null]"#, ""));
+    let arguments = ["-", "--level", "strong-session-serializable"];
+    let between = |times, rest| [&*write, &txn(times, r#"["w","y",1]"#, rest), &read].join("\n");
+    expect(&arguments, &between([4, 5], r#","error":"timeout""#), 1, "VIOLATED");
+    expect(&arguments, &between([2, 5], ""), 4, "no session");
+    expect(&["-"], &txn([1, 2], r#"["r","x",9]"#, ""), 1, "garbage-read");
 }

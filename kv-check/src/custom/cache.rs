@@ -107,8 +107,21 @@ impl<'a, M: Model> Cache<'a, M> {
         if self.model.initial()? != tables.states.values[0] {
             return Err("the model is inconsistent: its initial state has changed".into());
         }
+        // No search runs a read-only operation with an unknown outcome, so only this can show that it writes.
+        let unknown = (0..self.operations.values.len() as u32).filter(|action| {
+            self.is_observation(action) && self.operation(*action).output.is_none()
+        });
+        let state_count = tables.states.values.len() as u32;
+        for question in unknown
+            .flat_map(|action| (0..state_count).map(move |state| (state, action)))
+            .take(REPEATS_MAX)
+        {
+            self.ask(tables, question)?;
+        }
         let asked = std::mem::take(&mut tables.asked);
-        for question in asked.iter().rev().step_by(asked.len().div_ceil(REPEATS_MAX).max(1)) {
+        let sample = asked.iter().rev().step_by(asked.len().div_ceil(REPEATS_MAX / 2).max(1));
+        // Twice, so that the last question also gets to follow the first one.
+        for question in sample.clone().chain(sample) {
             if self.ask(tables, *question)? != tables.answers[question] {
                 return Err(
                     self.blame(question.1, "has given two different answers in the same state")

@@ -35,7 +35,17 @@ pub(super) trait Taker<'t> {
 }
 
 /// Fields whose names suggest that they tell the object or the result, so that ignoring them could change the verdict.
-const MEANINGFUL_FIELDS: [&str; 16] = [
+const MEANINGFUL_FIELDS: [&str; 26] = [
+    "account",
+    "document",
+    "entity",
+    "lock",
+    "path",
+    "queue",
+    "resource",
+    "row",
+    "topic",
+    "variable",
     "applied",
     "expect",
     "expected",

@@ -21,6 +21,8 @@ use crate::history::EventKind;
 use crate::parse::ParseError;
 use crate::transactions::{ANYBODY, NEVER, Txn, TxnHistory, TxnOp, TxnOutcome, Version};
 
+pub(super) const ASSUMED_INITIAL: &str = "assumed to be its initial value";
+
 /// Type of the keys.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Keys {
@@ -93,9 +95,7 @@ fn taken_for_first(history: &TxnHistory) -> Option<String> {
         0 => String::new(),
         more => format!(", and likewise for {more} more reads"),
     };
-    Some(format!(
-        "nobody wrote the {value} that was read in {key}: assumed to be its initial value{more}"
-    ))
+    Some(format!("nobody wrote the {value} that was read in {key}: {ASSUMED_INITIAL}{more}"))
 }
 
 /// The place of a version among all.

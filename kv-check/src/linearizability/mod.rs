@@ -230,7 +230,7 @@ impl<'k> Key<'k> {
         let mut exhausted_max = EXHAUSTED_PROBES_MAX;
         if disorder.is_stale {
             bad = self.completed_before(disorder.shown) + 1;
-            exhausted_max = u32::from(bad <= STALE_STEPS as usize);
+            exhausted_max = 1;
         }
         // Probes stay below this: at it the answer is not an order, proven or not.
         let mut ceiling = bad;

@@ -265,6 +265,19 @@ impl TxnHistory {
         format!("[{}]", names.join(" "))
     }
 
+    /// Returns true if a client has committed transactions under several process numbers.
+    pub(crate) fn has_split_session(&self) -> bool {
+        let mut processes: HashMap<&str, u32> = HashMap::new();
+        let mut committed =
+            self.transactions.iter().filter(|txn| txn.outcome == TxnOutcome::Committed);
+        committed.any(|txn| {
+            let client = self.clients.get(txn.process as usize);
+            client.is_some_and(|client| {
+                *processes.entry(client).or_insert(txn.process) != txn.process
+            })
+        })
+    }
+
     /// Two lists for people, each from just before their first difference.
     pub(crate) fn difference_texts(&self, lists: [&[Version]; 2]) -> [String; 2] {
         let common = lists[0].iter().zip(lists[1]).take_while(|(one, other)| one == other).count();

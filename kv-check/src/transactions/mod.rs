@@ -61,6 +61,10 @@ pub use crate::witness::ExecutionFlaw;
 use appends::Appends;
 use registers::Registers;
 
+/// Why the order within sessions cannot be checked.
+pub(crate) const SPLIT_SESSION: &str =
+    "a client has transactions that overlap, so it is no session";
+
 /// Checks which levels of isolation a history keeps; the verdict is that for the level of the
 /// options. Their budget limits all work that is not linear.
 #[must_use]

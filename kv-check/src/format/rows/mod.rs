@@ -11,7 +11,7 @@ mod value;
 use std::collections::BTreeMap;
 
 use super::events::at_line;
-use super::remarks::Account;
+use super::remarks::{Account, Remarks};
 use super::{Reading, Recording};
 use crate::history::EventKind;
 use crate::parse::ParseError;
@@ -34,7 +34,8 @@ struct Step<'r> {
 }
 
 pub(super) fn read(reading: &Reading, files: &[(&str, &str)]) -> Result<Recording, ParseError> {
-    let mut account = Account::new(reading.skips_unknown);
+    // A row that was skipped may be the write that explains a read, so none is.
+    let mut account = Account::new(false);
     let mut rows: Vec<Row> = Vec::new();
     let mut lines_before = 0;
     for (name, text) in files {
@@ -55,18 +56,16 @@ pub(super) fn read(reading: &Reading, files: &[(&str, &str)]) -> Result<Recordin
         account.note(format!("{} files were checked as one history", files.len()));
     }
     rows.sort_by_key(|row| (row.start.ticks, row.end));
-    if let Err(error) = check_clocks(&rows) {
-        // Skipping one row would not help.
-        let mut fatal = Account::new(false);
-        fatal.files = account.files;
-        fatal.miss(error);
-        return Err(fatal.finish().expect_err("it has an error"));
-    }
+    account.take(check_clocks(&rows));
     let (faults, rows): (Vec<Row>, Vec<Row>) =
         rows.into_iter().partition(|row| row.fault.is_some());
     note_ties(&rows, &mut account);
     let (steps, timeline) = order(&rows, &faults);
     let recorded = models::convert(reading, &steps, timeline, &mut account)?;
+    if reading.skips_unknown {
+        let Remarks { notes, doubts, .. } = &mut account.remarks;
+        notes.append(doubts);
+    }
     account.remarks.has_events = !rows.is_empty();
     Ok(Recording(recorded, account.finish()?))
 }
@@ -109,7 +108,8 @@ fn note_ties(rows: &[Row], account: &mut Account) {
 
 /// Puts all starts and ends in real-time order, starts first where times are equal.
 ///
-/// A client gets a further process number while it has several operations open, and after an unknown outcome.
+/// A client gets a further process number while it has several operations open, and for each unknown outcome. That
+/// keeps its other operations in one session.
 fn order<'r>(rows: &'r [Row], faults: &[Row]) -> (Vec<Step<'r>>, Timeline) {
     let mut moments: Vec<(i128, bool, usize)> = Vec::with_capacity(2 * rows.len());
     for (place, row) in rows.iter().enumerate() {
@@ -131,7 +131,8 @@ fn order<'r>(rows: &'r [Row], faults: &[Row]) -> (Vec<Step<'r>>, Timeline) {
             idle.push(processes[place]);
             if row.status == Status::Ok { EventKind::Ok } else { EventKind::Fail }
         } else {
-            processes[place] = idle.pop().unwrap_or_else(|| {
+            let reused = if row.status == Status::Unknown { None } else { idle.pop() };
+            processes[place] = reused.unwrap_or_else(|| {
                 timeline.clients.push(row.client.clone());
                 timeline.clients.len() as u64 - 1
             });

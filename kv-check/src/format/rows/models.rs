@@ -14,13 +14,15 @@ use crate::format::events::{At, Pairing, at_line};
 use crate::format::porcupine::by_key;
 use crate::format::remarks::Account;
 use crate::format::source::Source;
+use crate::format::txn_events::ASSUMED_INITIAL;
 use crate::format::workload::Subject;
 use crate::format::{Reading, Recorded, Workload, json_lines};
 use crate::history::{EventKind, Expect, History, MicroOp, Model, Observed, Process};
-use crate::object::{Call, StringAction};
+use crate::object::{Call, CounterAction, PENDING, SetAction, StringAction};
 use crate::parse::ParseError;
 use crate::report::shortened;
 use crate::timeline::Timeline;
+use crate::transactions::SPLIT_SESSION;
 
 /// The name of the object in a history without keys.
 const NO_KEY: &str = "object";
@@ -156,7 +158,8 @@ fn verb(row: &Row) -> Result<Verb, ParseError> {
 
 /// The output of a write can only confirm it. Anything else may mean that it failed, or be a previous value.
 fn check_acknowledgement(row: &Row) -> Result<(), ParseError> {
-    let Some(output) = row.output.as_deref().filter(|_| row.output != row.input) else {
+    let Some(output) = row.output.as_deref().filter(|_| row.output != row.input || row.op == "add")
+    else {
         return Ok(());
     };
     if ["null", "true", "ok", ""].contains(&plain(output).to_ascii_lowercase().as_str()) {
@@ -320,6 +323,13 @@ fn events(
         if *kind == EventKind::Ok && !has_result {
             account.take(check_acknowledgement(row));
         }
+        if *kind == EventKind::Invoke
+            && f == "acquire"
+            && row.key.is_none()
+            && row.input.as_ref().is_some_and(|it| it != "null")
+        {
+            account.miss(row.expected("the name of a lock in the field key, and not as the input"));
+        }
         let mut value = json.as_deref().map_or(Ok(Edn::Nil), |json| Reader::json(json).value())?;
         name_operations(&mut value, false);
         events.push(EdnEvent {
@@ -337,8 +347,40 @@ fn events(
     let mut reading = reading.clone();
     reading.nil_is_absent = true;
     let mut recorded = reading.events(&Source::of_events(events), reading.model, false, account)?;
-    if let Recorded::Transactions(history) | Recorded::Sessions(history) = &mut recorded {
-        history.clients.clone_from(&account.remarks.timeline.clients);
-    }
+    apply_conventions(&mut recorded, &reading, account);
     Ok(recorded)
+}
+
+/// Jepsen's readers allow for the habits of its tests. Here objects start empty, `null` means empty, and every read counts.
+fn apply_conventions(recorded: &mut Recorded, reading: &Reading, account: &mut Account) {
+    let is_of_sessions = matches!(recorded, Recorded::Sessions(_));
+    match recorded {
+        Recorded::Apart(parts) => {
+            parts.iter_mut().for_each(|(_, part)| apply_conventions(part, reading, account))
+        }
+        Recorded::Set(record) => {
+            record.is_full |= reading.model.is_none();
+            for call in record.calls.iter_mut().filter(|call| call.completed != PENDING) {
+                if let SetAction::Read(found) = &mut call.action {
+                    found.get_or_insert_default();
+                }
+            }
+        }
+        Recorded::Counter(calls) => {
+            for call in calls.iter_mut().filter(|call| call.completed != PENDING) {
+                if let CounterAction::Read(found) = &mut call.action {
+                    found.get_or_insert(0);
+                }
+            }
+        }
+        Recorded::Transactions(history) | Recorded::Sessions(history) => {
+            history.starts_empty = true;
+            account.remarks.notes.retain(|note| !note.contains(ASSUMED_INITIAL));
+            history.clients.clone_from(&account.remarks.timeline.clients);
+            if is_of_sessions && history.has_split_session() {
+                account.doubt(SPLIT_SESSION.to_owned());
+            }
+        }
+        _ => {}
+    }
 }

@@ -129,7 +129,8 @@ impl Values {
     }
 
     fn status(&mut self, has_end: bool) -> Result<Status, String> {
-        let has_error = self.word(Field::Error).is_some_and(|error| error != "false");
+        let has_error =
+            self.word(Field::Error).is_some_and(|error| !error.eq_ignore_ascii_case("false"));
         let status = self.word(Field::Status).map(|status| status.to_ascii_lowercase());
         match status.as_deref() {
             Some("ok" | "success") if has_error => {

@@ -110,12 +110,23 @@ fn read_csv(text: &str, sink: &mut Sink<'_>) {
             sink(Err(at_line(line, what)));
             continue;
         }
-        let json =
-            |cell: &str| if cell.is_empty() { "null".to_owned() } else { value::of_cell(cell) };
+        let json = |name: &str, cell: &str| match Field::of(name) {
+            _ if cell.is_empty() => "null".to_owned(),
+            Some(Field::Input | Field::Output) => value::of_cell(cell),
+            _ => value::quoted(cell),
+        };
         // A header like `client, start` shows that the spaces are only for the eye.
         let cells = names.iter().zip(&record).map(|(name, cell)| {
-            (name.trim(), json(if name.trim() == name { cell } else { cell.trim() }))
+            (name.trim(), json(name, if name.trim() == name { cell } else { cell.trim() }))
         });
-        sink(Ok((line, cells.collect())));
+        let cells: Cells<'_> = cells.collect();
+        if cells.iter().any(|(_, json)| json == r#""""# || json.ends_with(r#",""]"#)) {
+            sink(Err(at_line(
+                line,
+                "expected no empty string, which CSV cannot tell from null; use JSON".into(),
+            )));
+            continue;
+        }
+        sink(Ok((line, cells)));
     }
 }

@@ -51,10 +51,12 @@ pub(super) fn plain(json: &str) -> String {
     }
 }
 
-/// The value of a CSV cell: JSON if it looks like that, and otherwise a string. `1.0` and `007` are strings, because a
-/// store may hold them beside `1` and `7`.
+/// The value of a CSV cell: JSON if it looks like that, and otherwise a string. Python and spreadsheets have their own
+/// spellings of booleans.
 pub(super) fn of_cell(cell: &str) -> String {
-    let json = serde_json::from_str::<&RawValue>(cell).ok().and_then(|json| canonical(json).ok());
-    json.filter(|json| json == cell || cell.starts_with(['[', '{', '"']))
-        .unwrap_or_else(|| quoted(cell))
+    if matches!(cell, "True" | "TRUE" | "False" | "FALSE") {
+        return cell.to_ascii_lowercase();
+    }
+    let json = serde_json::from_str::<&RawValue>(cell).ok().filter(|_| cell.trim() == cell);
+    json.and_then(|json| canonical(json).ok()).unwrap_or_else(|| quoted(cell))
 }
