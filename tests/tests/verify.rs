@@ -190,6 +190,10 @@ fn two_servers_that_do_not_replicate_are_a_split_brain() {
             .unwrap()
             .contains(r#""applied":true"#)
     );
+    let mut second = Connection::to(servers[1].port);
+    assert_eq!([second.say("SELECT 2"), second.say("DBSIZE")], ["OK", "0"]);
+    let with_closed = url.replace("/2", &format!(",127.0.0.1:{}", ports::free(1)[0]));
+    assert_eq!(verify(&[&with_closed]).output().unwrap().status.code(), Some(3));
 }
 
 #[test]

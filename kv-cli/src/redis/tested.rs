@@ -50,6 +50,14 @@ impl Tested {
         Ok(Self { urls, current: 0, connection: None })
     }
 
+    /// Clients that each use only one of the servers.
+    pub(crate) fn one_for_each_server(self) -> Vec<Self> {
+        self.urls
+            .into_iter()
+            .map(|url| Self { urls: vec![url], current: 0, connection: None })
+            .collect()
+    }
+
     /// Connects to the first server that answers. Starting with its own each time keeps the clients spread out.
     fn connect(&mut self) -> io::Result<Source> {
         let mut result: io::Result<Source> = Err(invalid("has no address"));

@@ -78,6 +78,22 @@ pub(crate) fn run(
         cleaner.transact(&[Step::Read(prefix.clone())]).map_err(|error| *error.failure)?;
     }
 
+    let mut servers: Vec<Tested> = match &args.url {
+        Some(url) if !etcd::is_url(url) => {
+            Tested::new(url, &args.tls, session.time_limit, 0)?.one_for_each_server()
+        }
+        _ => Vec::new(),
+    };
+    // Clients would fall back to the other servers, and the test would pass without this one.
+    for server in &mut servers {
+        server.delete(std::slice::from_ref(&prefix)).map_err(|error| *error.failure)?;
+    }
+    if servers.len() as u64 > args.clients {
+        return Err(Failure::Usage(format!(
+            "each server needs a client; pass --clients {}",
+            servers.len()
+        )));
+    }
     // Some Redis-compatible servers and proxies have no WATCH.
     let has_cas =
         args.workload != Some(Workload::Transactions) && cleaner.cas(&prefix, "0", "0").is_ok();
@@ -100,11 +116,11 @@ pub(crate) fn run(
         .collect::<Result<_, Failure>>()?;
     let signals = Signals::catch()
         .map_err(|error| Failure::Usage(format!("cannot handle signals: {error}")))?;
-    let (fault_count, mut problem) =
+    let (fault_count, load_end, mut problem) =
         load(session, args, (&recorders, &mut workers), &signals, seed);
 
     let measured: Vec<(Counts, Service)> =
-        recorders.iter().map(|it| (it.counts(), it.service())).collect();
+        recorders.iter().map(|it| (it.counts(), it.service(load_end))).collect();
     let mut patience =
         Patience { time: session.time_limit.max(RECOVERY_MIN), signals: &signals, is_over: false };
     // Only these reads expose a write that was lost after the last random read of its key.
@@ -123,6 +139,11 @@ pub(crate) fn run(
                 "the test's keys could not be removed; delete all keys that start with {prefix}"
             ),
         );
+    }
+
+    // After a split brain, each server has keys of its own.
+    for server in servers.iter_mut().skip(1) {
+        _ = keys.chunks(DELETE_BATCH_KEYS).try_for_each(|keys| server.delete(keys));
     }
 
     let check = |(recorder, measured)| Checked::new(recorder, measured, args, problem.as_deref());
@@ -164,19 +185,19 @@ fn save(args: &VerifyArgs, all: &[Checked]) -> io::Result<Option<PathBuf>> {
     report::write_files(&directory, all).map(|()| Some(directory))
 }
 
-/// Runs the clients and the faults. Returns the number of faults, and any reason why the run cannot pass.
+/// Runs the clients and the faults. Returns the number of faults, the end of the load, and any reason why the run cannot pass.
 fn load(
     session: &Session,
     args: &VerifyArgs,
     (recorders, workers): (&[Recorder], &mut [Worker<'_>]),
     signals: &Signals,
     seed: u64,
-) -> (u64, Option<String>) {
+) -> (u64, Instant, Option<String>) {
     let (began, length) = (Instant::now(), Duration::from_secs(args.seconds));
     let pause: Duration = length.mul_f64(args.clients as f64 / OPERATIONS_MAX).max(PAUSE_MIN);
     let mut faults = Faults::new(args.fault.as_deref(), args.fault_interval, length, recorders);
     let (is_over, mut end, mut interruption) = (AtomicBool::new(false), began + length, None);
-    thread::scope(|scope| {
+    let load_end = thread::scope(|scope| {
         for (number, worker) in workers.iter_mut().enumerate() {
             let (is_over, mut rng) =
                 (&is_over, Rng::fork(seed.wrapping_add(number as u64), "verify"));
@@ -214,8 +235,9 @@ fn load(
             }
         }
         is_over.store(true, Ordering::Relaxed);
+        Instant::now()
     });
-    (faults.round_count, faults.problem.or(interruption))
+    (faults.round_count, load_end, faults.problem.or(interruption))
 }
 
 /// Waits for a server to recover, but only once: after it has given up, each further step gets one attempt.

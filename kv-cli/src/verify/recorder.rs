@@ -113,9 +113,9 @@ impl Recorder {
         Worker { recorder: self, target, client: process, process }
     }
 
-    pub(super) fn service(&self) -> Service {
+    pub(super) fn service(&self, load_end: Instant) -> Service {
         let state = self.state();
-        Service::of(&state.attempts, &state.faults)
+        Service::of(&state.attempts, &state.faults, load_end - self.began)
     }
 
     pub(super) fn counts(&self) -> Counts {

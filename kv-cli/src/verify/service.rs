@@ -35,8 +35,9 @@ pub(super) struct Service {
 }
 
 impl Service {
-    /// `attempts` are ordered by their ends, and `faults` are the starts of the rounds.
-    pub(super) fn of(attempts: &[Attempt], faults: &[Duration]) -> Self {
+    /// `attempts` are ordered by their ends, and `faults` are the starts of the rounds. After `load_end`
+    /// no client begins a write, however long another one still waits.
+    pub(super) fn of(attempts: &[Attempt], faults: &[Duration], load_end: Duration) -> Self {
         let mut service = Self { noticed: vec![false; faults.len()], ..Self::default() };
         let mut latencies: Vec<Duration> =
             attempts.iter().filter(|it| it.is_ok).map(|it| it.end - it.start).collect();
@@ -50,7 +51,8 @@ impl Service {
         let mut last_write = attempts.iter().map(|it| it.start).min().unwrap_or_default();
         let mut trying_since: BTreeMap<u64, Duration> = BTreeMap::new();
         for Attempt { client, start, end, is_ok, is_write } in attempts.iter().copied() {
-            service.write_stall = service.write_stall.max(end - last_write);
+            service.write_stall =
+                service.write_stall.max(end.min(load_end).saturating_sub(last_write));
             let since = *trying_since.entry(client).or_insert(start);
             service.client_stall = service.client_stall.max(end - since);
             if is_ok {
@@ -131,6 +133,7 @@ mod tests {
             latencies: [ms(2), ms(6), ms(6)],
             noticed: vec![true, false],
         };
-        assert_eq!(Service::of(&attempts, &[ms(400), ms(800)]), expected);
+        assert_eq!(Service::of(&attempts, &[ms(400), ms(800)], ms(3_000)), expected);
+        assert_eq!(Service::of(&attempts, &[], ms(1_000)).write_stall, ms(902));
     }
 }
