@@ -199,6 +199,9 @@ impl Dialect {
     /// Returns whether the lines above a header may be data rather than titles.
     fn has_rows(self, lines: &[String]) -> bool {
         // In a title, a space follows the comma. A spreadsheet pads one with empty cells.
+        let is_key_with_empty_value = |line: &String| {
+            line.ends_with(DELIMITERS) && !line.contains(' ') && !line.starts_with(DELIMITERS)
+        };
         let count_of = |is_row: fn(&String) -> bool| {
             let has_row = |line: &&String| {
                 let rows = DELIMITERS.map(|delimiter| {
@@ -210,6 +213,7 @@ impl Dialect {
         };
         count_of(|cell| !cell.is_empty() && !cell.starts_with(' ')) > 0
             || count_of(|_| true) > TITLE_ROWS_MAX
+            || lines.iter().any(is_key_with_empty_value)
     }
 
     /// Like [`Self::split`], but `convert` gets each cell and whether it was quoted.

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::fs::File;
-use std::hash::{DefaultHasher, Hash as _, Hasher as _};
+use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher, Hash as _, Hasher as _};
 use std::io::{self, BufWriter, Read, Seek as _, Write};
 use std::iter;
 use std::ops::Range;
@@ -11,7 +11,7 @@ use std::os::unix::fs::FileExt as _;
 use std::time::SystemTime;
 
 use kv_client::indexes::{Definition, Source as IndexSource};
-use kv_client::{Bytes, Key, Setting};
+use kv_client::{Key, Setting};
 use kv_transfer::record::Record;
 use kv_transfer::{Existing, ImportOptions, Kinds, moment, rdb};
 use kv_types::values::Kind;
@@ -30,8 +30,8 @@ use crate::preflight::{Permissions, supports_data_types};
 use crate::session::Session;
 use crate::{input, probe, progress, temporary};
 
-/// The memory for the keys of expired records: enough for about a million.
-const EXPIRED_KEY_BYTES_MAX: usize = 64 * 1024 * 1024;
+/// The most expired records that are remembered, in about 64 MiB.
+const EXPIRED_RECORDS_MAX: usize = 2_000_000;
 
 /// A file that can be read several times.
 struct Source<'a> {
@@ -160,31 +160,35 @@ impl<'a> Source<'a> {
         }
     }
 
-    /// Rejects a file in which an expired string replaces a live record. Skipping it would bring the old value back,
+    /// Rejects a file in which an expired record replaces a live record. Skipping it would bring the old value back,
     /// and writing it would delete a key that the cluster may have had before.
     fn check_not_superseded(&self) -> Result<(), Failure> {
-        // The line of each such key's last record, if that has expired.
-        let mut expired: BTreeMap<Bytes, u64> = BTreeMap::new();
-        let mut bytes = 0;
+        // A record replaces another one with the same key and element. Other cells do not matter.
+        let identity = |record: &Record| {
+            let [key, value, _, field, ..] = record.cells();
+            let element = if record.item.kind() == Kind::Set { value } else { field };
+            BuildHasherDefault::<DefaultHasher>::default().hash_one((key, element))
+        };
+        // The line of each last record that has expired.
+        let mut expired: BTreeMap<u64, u64> = BTreeMap::new();
         for row in self.rows()? {
             let (line, records) = row?;
-            for record in records.into_iter().filter(|record| record.item.kind() == Kind::String) {
-                if self.is_live(&record) {
-                    expired.remove(&record.key);
-                } else if bytes < EXPIRED_KEY_BYTES_MAX {
-                    bytes += record.key.len() + size_of::<(Bytes, u64)>();
-                    expired.insert(Bytes::copy_from_slice(&record.key), line);
+            for record in &records {
+                if self.is_live(record) {
+                    expired.remove(&identity(record));
+                } else if expired.len() < EXPIRED_RECORDS_MAX {
+                    expired.insert(identity(record), line);
                 }
             }
         }
         for row in self.rows()? {
             let (line, records) = row?;
             let mut live = records.iter().filter(|record| self.is_live(record));
-            if let Some(later) =
-                live.find_map(|record| expired.get(&record.key).filter(|later| line < **later))
+            if let Some(later) = live
+                .find_map(|record| expired.get(&identity(record)).filter(|later| line < **later))
             {
                 let what = format!(
-                    "line {later} replaces the key of line {line}, but has expired; remove one of them"
+                    "line {later} replaces line {line}, but has expired; remove one of them"
                 );
                 return Err(mistake(self.args, what));
             }

@@ -56,7 +56,7 @@ fn a_row_that_could_be_the_header_stops_the_import() {
         "a,1\nb,2\n\n",
         "a,1\nnote\n",
         "a;1\n",
-        "a,\nb,\nc,\n",
+        "a,\n",
         "a,1\nb,2\nc,3\n\n",
         "a,1\nb,2\nc,3\nz,\n",
     ] {
@@ -69,11 +69,14 @@ fn a_row_that_could_be_the_header_stops_the_import() {
     import("--table t", "ann,2020-01-01\nbob,2020-02-01\n").exits(2).says("--key");
     import("--table t", "ann,127.0.0.1\nbob,127.0.10.20\n").exits(2).says("--key");
     import("", "Sales, 2024\nkey,value\nc,d\n").succeeds();
-    import("", "Settings,\nby Ann, today\n\nkey,value\nc,d\n").succeeds();
+    import("", "All settings,\nby Ann, today\n\nkey,value\nc,d\n").succeeds();
     import("", "key,value\na,1\nvalue,key\n2,b\n").exits(2).says("a second time");
     import("", "key,value,expires\nq,old,\nq,new,2020-01-01T00:00:00Z\n")
         .exits(2)
         .says("line 3 replaces");
+    let fields =
+        "key,value,type,field,field_expires\nh,old,hash,f,\nh,new,hash,f,2020-01-01T00:00:00Z\n";
+    import("", fields).exits(2).says("line 3 replaces");
     import("--table t", "Report,,Page 1\nid,name,state\n1,Ann,ID\n").succeeds();
 }
 
