@@ -118,6 +118,8 @@ fn a_standby_rejects_writes_and_is_promoted_without_source_or_backups() {
         .says("belongs to a standby");
     standby.kv(&format!("restore {directory} --resume")).exits(2).says("it is a standby");
 
+    // The standby has a database of this name, because of the SELECT.
+    source.kv("keyspace create db7 --eventual --replicas 1").succeeds();
     // The eventual keyspace is newer than the first backup, so only a later one has its key.
     source.kv("backup --full").arg(directory).succeeds();
     await_restore_point(&source);

@@ -14,6 +14,7 @@ use kv_types::values::ErrorKind;
 
 use crate::Error;
 use crate::cluster::has_level;
+use crate::file::Space;
 
 /// The seal of the session that sends it.
 pub(crate) const SEAL: Setting = Setting::Sealed(Some(0));
@@ -101,4 +102,23 @@ async fn change_all<S: Handle>(
         }
     }
     if catalog::change(store, last).await? { Ok(()) } else { Err(Error::NotFollowed) }
+}
+
+/// Drops the databases that Redis clients have selected during a restore, if the backup has eventual keyspaces of those
+/// names. They were sealed from the start, and so are empty.
+pub(crate) async fn drop_placeholders<S: Handle>(
+    store: &S,
+    spaces: &[&Space],
+) -> Result<(), S::Error> {
+    let catalog = catalog::keyspaces(store).await?.catalog;
+    let Some(holder) = catalog.named(RESTORE_NAME).ok().filter(|holder| holder.is_sealed()) else {
+        return Ok(());
+    };
+    for space in spaces.iter().filter(|space| space.id.is_eventual()) {
+        let existing = catalog.named(&space.name).ok().filter(|it| !it.id.is_eventual());
+        if existing.is_some_and(|it| it.id > holder.id && !it.is_sealed()) {
+            catalog::change(store, KeyspaceChange::Purge(space.name.clone())).await?;
+        }
+    }
+    Ok(())
 }

@@ -36,7 +36,7 @@ pub use progress::{abandon, standby_position};
 pub(crate) use replay::Protection;
 pub use replay::{Replay, Selection};
 pub use route::{Archive, RestorePoint};
-pub(crate) use route::{check_one_writer, shortly_before};
+pub(crate) use route::{second_writer_since, shortly_before, two_writers};
 
 use crate::chain::Shelf;
 use crate::file::{Entry, Files, Flaw, Header, Reader, SchemaItem, time};

@@ -18,7 +18,7 @@ use kv_types::{codec, lease};
 use super::loader::Loader;
 use super::progress::{Progress, progress_key};
 use super::{
-    Archive, ChangeFile, RestorePoint, Step, check_one_writer, patches, shortly_before, standby,
+    Archive, ChangeFile, RestorePoint, Step, patches, second_writer_since, shortly_before, standby,
 };
 use crate::chain::Chain;
 use crate::cluster::Cluster;
@@ -225,7 +225,7 @@ impl<'a, S: Handle> Replay<'a, S> {
 
         let mut listed: Vec<ChangeFile> = ChangeFile::list(files, directory, shortly_before(from))?;
         listed.retain(|file| file.to <= to);
-        if check_one_writer(directory, &listed).is_err() {
+        if second_writer_since(&listed).is_some() {
             return Ok(None);
         }
         listed.retain(|file| from < file.to && self.may_apply(file));
@@ -446,6 +446,7 @@ impl<'a, S: Handle> Replay<'a, S> {
         if self.keeps_keys {
             outdated.retain(|name| spaces.values().all(|space| space.name != *name));
         } else if !new.is_empty() {
+            seal::drop_placeholders(&cluster.store, &new).await?;
             seal_empty(cluster, &new).await?;
             self.sealed.extend(new.iter().map(|space| space.name.clone()));
             catalog = catalog::keyspaces(&cluster.store).await?.catalog;

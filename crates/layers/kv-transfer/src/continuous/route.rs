@@ -119,8 +119,10 @@ impl Archive {
             self.shelf.check_one_cluster(until)?;
             // Both writers take full backups, so the newest one may be too recent to show them.
             let start = header.at.min(shortly_before(goal));
-            let used = self.changes.iter().filter(|file| start < file.to && file.to <= goal);
-            check_one_writer(&self.directory, &used.cloned().collect::<Vec<ChangeFile>>())?;
+            let later = &self.changes[self.changes.partition_point(|file| file.to <= start)..];
+            if let Some(since) = second_writer_since(later).filter(|since| *since < goal) {
+                return Err(two_writers(&self.directory, since));
+            }
             if let Some(last) = changes.last() {
                 match last.open(files, header.cluster) {
                     Ok(reader) => header = reader.header,
@@ -201,23 +203,23 @@ pub(crate) fn shortly_before(at: Timestamp) -> Timestamp {
     Timestamp::at_millis(at.millis().saturating_sub(40_000))
 }
 
-/// Fails if two clusters have written these files at the same time, as after cloning the disks of a running one. They
-/// have the same id, and nothing tells which files belong to which.
-pub(crate) fn check_one_writer(directory: &Path, changes: &[ChangeFile]) -> Result<(), Flaw> {
+/// The moment from which two clusters have written these files, as after cloning the disks of a running one. They have
+/// the same id, and nothing tells which files belong to which.
+pub(crate) fn second_writer_since(changes: &[ChangeFile]) -> Option<Timestamp> {
     let overlaps = |one: &ChangeFile, next: &ChangeFile| {
         one.from < next.from && next.from < one.to && one.to < next.to
     };
-    let Some([first, ..]) = changes.chunk_by(overlaps).find(|run| run.len() >= INTERLEAVED_FILES)
-    else {
-        return Ok(());
-    };
+    Some(changes.chunk_by(overlaps).find(|run| run.len() >= INTERLEAVED_FILES)?[0].from)
+}
+
+pub(crate) fn two_writers(directory: &Path, since: Timestamp) -> Flaw {
     let what = format!(
         "two copies of one cluster have written change files here since {}; stop one of them, or give it another \
          --backup-to. Until the other has recovered, the last safe restore point is --at {}",
-        time(first.from),
-        first.from.0
+        time(since),
+        since.0
     );
-    Err(Flaw::of(directory, what))
+    Flaw::of(directory, what)
 }
 
 pub(super) fn missing_after(directory: &Path, end: Timestamp) -> Flaw {

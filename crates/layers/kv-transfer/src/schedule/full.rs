@@ -13,7 +13,7 @@ use super::{Job, RETRY_MAX, Scheduler, TICK, retention};
 use crate::Error;
 use crate::chain::{Chain, SCHEDULED, Shelf, is_scheduled};
 use crate::continuous::{
-    Archive, ChangeFile, check_one_writer, enable_feeds, is_loading, shortly_before,
+    Archive, ChangeFile, enable_feeds, is_loading, second_writer_since, shortly_before, two_writers,
 };
 use crate::file::{Files, Flaw, Header, Upload, time};
 use crate::take::Backup;
@@ -111,10 +111,13 @@ impl<S: Handle> Scheduler<S> {
         if self.schedule.continuous.is_some() {
             // A new backup helps only once a second writer has stopped.
             let (directory, now) = (&self.schedule.directory, catalog::timestamp(store).await?);
-            check_one_writer(
-                directory,
-                &ChangeFile::list(&*self.storage, directory, shortly_before(now))?,
-            )?;
+            let recent = ChangeFile::list(&*self.storage, directory, shortly_before(now))?;
+            if second_writer_since(&recent).is_some() {
+                let all = ChangeFile::list(&*self.storage, directory, Timestamp(0))?;
+                let since = second_writer_since(&all).unwrap_or(recent[0].from);
+                self.state().blocked_after_ms = Some(since.millis());
+                return Err(two_writers(directory, since).into());
+            }
             enable_feeds(store).await?;
         }
         self.take_full(id, record).await?;
@@ -162,8 +165,7 @@ impl<S: Handle> Scheduler<S> {
         let mut archive: Archive =
             Archive::after(&*self.storage, &self.schedule.directory, shelf, header.at)?;
         let goal: Timestamp = archive.last_point(Timestamp::MAX).unwrap_or(header.at);
-        if check_one_writer(&self.schedule.directory, &archive.changes).is_err() {
-            self.state().blocked_after_ms = Some(header.at.millis());
+        if second_writer_since(&archive.changes).is_some() {
             return Ok(None);
         }
         let page_count: usize = 1 + archive.changes.len() / PAGE_FILES;

@@ -135,6 +135,13 @@ impl<'a, S: Handle> Job<'a, S> {
     pub async fn load(&mut self) -> Result<(), Error<S::Error>> {
         self.open_progress().await?;
         self.check_earlier_run().await?;
+        if self.replay.has_begun() {
+            seal::drop_placeholders(
+                &self.cluster.store,
+                &Vec::from_iter(self.plan.spaces.values()),
+            )
+            .await?;
+        }
         self.outcome.permission_changes = self.compare_permissions(self.header()).await?;
         if let Mode::Promote { waits_for_source } = self.request.mode {
             self.stop_follower(waits_for_source).await?;
