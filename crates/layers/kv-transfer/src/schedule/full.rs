@@ -244,17 +244,33 @@ impl<S: Handle> Scheduler<S> {
 
     /// Deletes the backups that the newest one, which is verified, makes unnecessary, and their change files.
     fn prune(&self, shelf: &Shelf) -> Result<(), Flaw> {
-        let Some((paths, oldest)) = retention::expired(&shelf.backups, &self.schedule) else {
+        let Some((mut paths, oldest)) = retention::expired(&shelf.backups, &self.schedule) else {
             return Ok(());
         };
         let directory: &Path = &self.schedule.directory;
         let explain = |error: std::io::Error| {
             Flaw::of(directory, format!("old backups cannot be pruned: {error}"))
         };
+        let changes = ChangeFile::list(&*self.storage, directory, Timestamp(0))?;
+        // After a gap in the change files, an extra backup is the only way to the points that follow it.
+        let mut reached = oldest;
+        for backup @ (path, header) in
+            shelf.backups.iter().filter(|(_, header)| header.at >= oldest)
+        {
+            if !shelf.can_be_base(backup)
+                || (paths.iter().any(|it| it == path) && header.at < reached)
+            {
+                continue;
+            }
+            if let Some(last) = ChangeFile::reachable(&changes, header.at).last() {
+                reached = reached.max(last.to);
+                paths.retain(|it| it != path || header.at == oldest);
+            }
+        }
         paths.iter().try_for_each(|path| self.storage.delete(path)).map_err(explain)?;
         // A standby may be behind, so change files stay for one more period.
         let end_ms: u64 = oldest.millis().saturating_sub(self.schedule.every.as_millis() as u64);
-        let changes = ChangeFile::list(&*self.storage, directory, Timestamp(0))?.into_iter();
+        let changes = changes.into_iter();
         let old: Vec<PathBuf> =
             changes.take_while(|file| file.to.millis() < end_ms).map(|file| file.path).collect();
         self.storage.delete_all(&old).map_err(explain)

@@ -32,7 +32,7 @@ impl<S: Handle> Job<'_, S> {
     pub async fn catch_up(&mut self) -> Result<(), Error<S::Error>> {
         self.replay.check_fence().await?;
         if !self.apply_new_files().await? {
-            let point = find_point(self.cluster, self.files, self.request).await?;
+            let point = RestorePoint::find(self.files, self.request.directory(), Timestamp::MAX)?;
             // The location may have been emptied, or given to another cluster.
             if point.header.cluster != self.header().cluster
                 || self.position() > Some(point.header.at)
