@@ -103,6 +103,7 @@ fn undoing_a_delete_and_losing_the_whole_cluster_with_and_without_a_standby() {
     drop(site);
 
     let standby = Site::start(1);
+    await_restore_point(&restored);
     let _follower = follow(&standby, restored.backups.path());
     let data = restored.write("second");
     await_restore_point(&restored);
