@@ -262,8 +262,10 @@ impl<S: Handle> Scheduler<S> {
             {
                 continue;
             }
-            if let Some(last) = ChangeFile::reachable(&changes, header.at).last() {
-                reached = reached.max(last.to);
+            let end = ChangeFile::reachable(&changes, header.at).last().map(|last| last.to);
+            reached = reached.max(end.unwrap_or_default());
+            // The first change file after it may still be uploading.
+            if end.is_some() || self.schedule.continuous.is_some() {
                 paths.retain(|it| it != path || header.at == oldest);
             }
         }
