@@ -262,7 +262,7 @@ fn backups_that_are_dated_in_the_future_still_age() {
 #[ignore = "needs faketime"]
 fn the_only_voter_does_not_step_by_its_own_wrong_clock() {
     let mut cluster =
-        Cluster::builder(2).frontends().options(&["--replicas", "1", "--shards", "2"]).start();
+        Cluster::builder(2).frontends().options(&["--replicas", "1", "--shards", "8"]).start();
     cluster.kv("put login 1 --ttl 1d").succeeds();
     for (at, offset) in [(0, "+3d"), (1, "+3d"), (0, "-3d"), (1, "-3d")] {
         cluster.kill(at);
