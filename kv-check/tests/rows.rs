@@ -98,7 +98,7 @@ fn a_row_that_could_be_misread_gets_no_verdict() {
 /// Twenty clients that write five values, with `tail` after them.
 fn hard_history(tail: &str) -> String {
     let row = |number: u32| {
-        let (name, values) = if number % 2 == 0 {
+        let (name, values) = if number.is_multiple_of(2) {
             ("put", format!("{},", number % 5))
         } else {
             ("get", format!(",{}", number % 5))

@@ -251,6 +251,7 @@ impl Line {
 
 /// A command of the prompt.
 #[derive(Debug, Subcommand)]
+#[expect(clippy::large_enum_variant, reason = "there is one per line of input")]
 pub(crate) enum LineCommand {
     /// What also is a command of its own.
     #[command(flatten)]
