@@ -113,7 +113,8 @@ impl Table {
                     return Ok(Self { dialect, header, places, title_count });
                 }
             }
-            above.push(line);
+            // Spreadsheets announce their delimiter in this way.
+            above.extend((!line.starts_with("sep=")).then_some(line));
         }
         Err(format!(
             "no header names the columns '{}', and the file begins with {}; load its rows with \
