@@ -489,7 +489,10 @@ mod tests {
                 step_max_ms: Some(0),
                 ..ClusterTime::default()
             };
-            assert!(time.of_wall_time(START + 105 * HOUR).abs_diff(last_ms) <= 1, "{outage_ms}");
+            // No commit has a timestamp in the period that a step has skipped.
+            let skipped_ms = if outage_ms < 24 * HOUR { 5 * HOUR } else { 0 };
+            let converted_ms = time.of_wall_time(START + 105 * HOUR);
+            assert!((last_ms - 1..=last_ms + skipped_ms).contains(&converted_ms), "{outage_ms}");
             let lags = [START, last_ms]
                 .map(|ms| (time.lag_at(Timestamp::at_millis(ms)) + HOUR / 2) / HOUR);
             assert_eq!(lags, [0, 100]);

@@ -2,7 +2,7 @@
 //!
 //! The first client runs two schedulers that crash, on a [bucket](super::bucket) that fails. The others write values of
 //! all types, and transfer money. A standby of each keyspace follows the restore points, and must equal the
-//! source's snapshot of that moment. The operator is [careless](super::careless).
+//! source's snapshot of that moment. The operator is [careless].
 
 use std::any::Any;
 use std::collections::{BTreeMap, BTreeSet};
