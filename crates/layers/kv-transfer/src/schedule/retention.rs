@@ -38,14 +38,17 @@ pub(super) fn expired(
     let oldest = *regular.first()?;
     planted!(BasePruned, (recent_from, regular) = (recent_from.after(1), Vec::new()));
     let (mut paths, mut needed): (Vec<PathBuf>, BTreeSet<Timestamp>) = Default::default();
-    // Newest first, so that an interruption leaves no incremental backup without its base.
+    let mut bases: Vec<PathBuf> = Vec::new();
+    // An interruption must leave no incremental backup without its base, and no gap after a full backup that is left.
+    // So the former go newest first, and then the latter oldest first.
     for entry @ (_, (path, header)) in backups.iter().enumerate().rev() {
         let is_old = header.at < recent_from && !regular.contains(&header.at);
         if is_own(&entry) && is_old && !needed.contains(&header.at) {
-            paths.push(path.clone());
+            if header.base.is_some() { &mut paths } else { &mut bases }.push(path.clone());
         } else {
             needed.extend(header.base);
         }
     }
+    paths.extend(bases.into_iter().rev());
     Some((paths, oldest))
 }
