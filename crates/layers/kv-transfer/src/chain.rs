@@ -21,6 +21,8 @@ pub struct Shelf {
     pub flaws: Vec<Flaw>,
     /// For each flaw, the wall time in the name of its file, if it has one.
     flaw_times: Vec<Option<u64>>,
+    /// True if the storage failed, so that an intact backup may be among the flaws.
+    pub(crate) is_incomplete: bool,
 }
 
 impl Shelf {

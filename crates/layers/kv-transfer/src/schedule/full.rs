@@ -270,6 +270,10 @@ impl<S: Handle> Scheduler<S> {
             }
         }
         paths.iter().try_for_each(|path| self.storage.delete(path)).map_err(explain)?;
+        if shelf.is_incomplete {
+            // A backup that could not be read stays, and would have a gap after it.
+            return Err(explain(std::io::Error::other("not all of them can be read")));
+        }
         // A standby may be behind, so change files stay for one more period.
         let end_ms: u64 = oldest.millis().saturating_sub(self.schedule.every.as_millis() as u64);
         let changes = changes.into_iter();

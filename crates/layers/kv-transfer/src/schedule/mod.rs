@@ -239,7 +239,9 @@ impl<S: Handle> Scheduler<S> {
     /// This cluster's id, and its readable backups.
     async fn shelf(&self) -> Result<(ClusterId, Shelf), Error<S::Error>> {
         let id: ClusterId = answer::map(self.cluster.store.call(Call::Map).await?).map.cluster;
-        let shelf: Shelf = Shelf::of(&*self.storage, &self.schedule.directory)?;
+        let watched = Watched { files: &*self.storage, has_failed: Arc::default() };
+        let mut shelf: Shelf = Shelf::of(&watched, &self.schedule.directory)?;
+        shelf.is_incomplete = watched.has_failed.load(Ordering::Relaxed);
         // An empty replacement cluster with the old settings must not prune the backups that are about to save it.
         if shelf.backups.iter().any(|(_, header)| header.cluster != id) {
             let what: &str =
