@@ -489,8 +489,8 @@ mod tests {
                 step_max_ms: Some(0),
                 ..ClusterTime::default()
             };
-            // No commit has a timestamp in the period that a step has skipped.
-            let skipped_ms = if outage_ms < 24 * HOUR { 5 * HOUR } else { 0 };
+            // No commit has a timestamp in the period that a step has skipped. Any raise adds a millisecond.
+            let skipped_ms = if outage_ms < 24 * HOUR { 5 * HOUR } else { 1 };
             let converted_ms = time.of_wall_time(START + 105 * HOUR);
             assert!((last_ms - 1..=last_ms + skipped_ms).contains(&converted_ms), "{outage_ms}");
             let lags = [START, last_ms]
