@@ -36,10 +36,40 @@ impl Merged {
     pub(crate) fn open(arguments: &[PathBuf], reading: &Reading) -> Result<Option<Self>> {
         let (mut paths, mut skipped): (Vec<PathBuf>, Vec<PathBuf>) = Default::default();
         for path in arguments {
-            match path.is_dir() && !NAMES.iter().any(|name| path.join(name).is_file()) {
-                true => collect(path, &mut paths, &mut skipped),
-                false => paths.push(path.clone()),
+            let Some(history) = NAMES.iter().map(|name| path.join(name)).find(|it| it.is_file())
+            else {
+                match path.is_dir() {
+                    true => collect(path, &mut paths, &mut skipped),
+                    false => paths.push(path.clone()),
+                }
+                continue;
+            };
+            let (mut found, mut others): (Vec<PathBuf>, Vec<PathBuf>) = Default::default();
+            collect(path, &mut found, &mut others);
+            // Merging fails if the formats differ, which is better than a verdict on a part.
+            if found
+                .iter()
+                .any(|file| *file != history && has_operations(file, &Reading::default()))
+            {
+                paths.push(history);
+                paths.append(&mut found);
+                skipped.append(&mut others);
+                continue;
             }
+            // Jepsen keeps the history of each key there.
+            let is_nested = |file: &&PathBuf| {
+                file.parent() != Some(path)
+                    && !file.starts_with(path.join("independent"))
+                    && NAMES.iter().any(|name| file.ends_with(name))
+            };
+            if let Some(nested) = found.iter().chain(&others).find(is_nested) {
+                bail!(
+                    "{} holds several histories, such as {}; name their files",
+                    path.display(),
+                    nested.display()
+                );
+            }
+            paths.push(path.clone());
         }
 
         // A pipe cannot be read twice, so only --format can tell what it has.
@@ -80,16 +110,27 @@ fn collect(directory: &Path, paths: &mut Vec<PathBuf>, skipped: &mut Vec<PathBuf
     for path in entries {
         let name = path.file_name().unwrap_or_default().to_string_lossy().to_lowercase();
         let has_extension = name.split('.').skip(1).any(|part| EXTENSIONS.contains(&part));
-        if name.starts_with('.') || name.ends_with(".html") {
+        let is_hidden = name.starts_with('.');
+        if name == ".git" || name.ends_with(".html") {
             continue;
         } else if path.is_dir() && !path.is_symlink() {
             collect(&path, paths, skipped);
-        } else if has_extension || has_operations(&path, &Reading::default()) {
+        } else if has_operations(&path, &Reading::default()) {
+            paths.push(path);
+        } else if is_hidden {
+            continue;
+        } else if has_extension || path.is_dir() || name.ends_with(".gz") || has_later_rows(&path) {
             paths.push(path);
         } else {
             skipped.push(path);
         }
     }
+}
+
+/// A log may have a banner above its rows.
+fn has_later_rows(path: &Path) -> bool {
+    let is_row = |line: &str| line.starts_with('{') && Reading::default().is_operations(line);
+    start_of(path).is_some_and(|text| text.lines().any(is_row))
 }
 
 fn has_operations(path: &Path, reading: &Reading) -> bool {

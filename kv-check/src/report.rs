@@ -24,7 +24,8 @@ use crate::timeline::Timeline;
 pub const TEXT_LINES_MAX: usize = 25;
 
 /// What to do about a search that has reached a limit.
-pub(crate) const ADVICE: &str = "try again with a larger --budget or --budget-steps; unique values and fewer clients per key are faster to check";
+pub(crate) const ADVICE: &str = "try again with a larger --budget or --budget-steps; \
+    unique values and fewer clients per key are faster to check";
 
 /// Limit of the operations of a window in the text form, beside the culprit.
 const WINDOW_LINES_MAX: usize = 10;

@@ -1,4 +1,4 @@
-//! Stale reads, which need no search: every write that a read could have seen was certainly overwritten before it began.
+//! Stale reads, which need no search: every write that a read could have seen was overwritten before it began.
 //!
 //! This is the condition for a regular register (Lamport, "On interprocess communication", 1986), except that a read
 //! of another value also proves an overwrite. It takes O(n log n), however hard the rest of the history is.

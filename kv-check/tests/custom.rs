@@ -114,7 +114,9 @@ fn a_broken_program_gives_an_error_and_no_verdict() {
         assert_eq!((output.status.code(), &output.stdout[..]), (Some(6), &[][..]), "{command}");
         assert!(String::from_utf8_lossy(&output.stderr).contains(part), "{output:?}");
     }
-    let hidden = r#"echo '{"initial":0}'; while read -r line; do case $line in *\"put\"*) s=${line#*input\":}; echo '{"state":0}';; *) echo "{\"state\":0,\"output\":${s%%[!0-9]*}}";; esac; done"#;
+    let hidden = r#"echo '{"initial":0}'; while read -r line; do case $line in
+        *\"put\"*) s=${line#*input\":}; echo '{"state":0}';;
+        *) echo "{\"state\":0,\"output\":${s%%[!0-9]*}}";; esac; done"#;
     let racing = "client,start,end,op,input,output\na,1,4,put,1,\nb,2,4,put,2,\na,5,6,get,,1\n";
     expect(&["-", "--model-command", hidden], racing, 6, "two different answers");
     let writer = answering(r#"echo '{"state":1}'"#);

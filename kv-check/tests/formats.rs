@@ -99,7 +99,10 @@ fn jepsen_texts(ops: &[Op], rng: &mut Rng) -> Vec<String> {
                     )
                 }
                 _ => {
-                    let event = json!({"process": client, "type": kind, "f": f, "key": format!("\u{e9}{key}"), "value": known, "time": time as f64 / 8.0});
+                    let event = json!({
+                        "process": client, "type": kind, "f": f, "key": format!("\u{e9}{key}"),
+                        "value": known, "time": time as f64 / 8.0,
+                    });
                     if client % 2 == 0 {
                         event.to_string()
                     } else {
@@ -286,7 +289,8 @@ fn a_lost_append_is_explained_with_its_times_and_the_fault() {
         txn(8, "[:r 7 nil]", "[:r 7 [2]]"),
     ];
     let sentence = "T2 read 7 as [1], but T4 read it as [2], so the acknowledged append of 1 by T1 was lost \
-                    (T1 ran [1.000000 - 2.000000 ms], T2 ran [3.000000 - 4.000000 ms], T4 ran [8.000000 - 9.000000 ms]); \
+                    (T1 ran [1.000000 - 2.000000 ms], T2 ran [3.000000 - 4.000000 ms], \
+                    T4 ran [8.000000 - 9.000000 ms]); \
                     the last fault before that was \"kill\" at 5.000000 ms.";
     expect(&["-"], &text.concat(), 1, sentence);
 }

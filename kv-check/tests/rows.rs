@@ -34,6 +34,10 @@ fn several_files_and_directories_form_one_history() {
     fs::create_dir(path("old")).unwrap();
     fs::rename(&bob, path("old/bob.log")).unwrap();
     expect(&[&path("")], "", 1, "client bob");
+    fs::rename(path("old/bob.log"), path("old/.bob")).unwrap();
+    expect(&[&path("")], "", 1, "client bob");
+    fs::write(path("history.edn"), "{:process 0 :type :invoke :f :read}\n").unwrap();
+    expect(&[&path("")], "", 2, "history.edn");
     fs::write(&bob, "\n{\"client\":\"bob\",\"start\":5,\"end\":").unwrap();
     expect(&[&ann, &bob], "", 2, &format!("(line 2 of {bob})"));
 }
@@ -55,7 +59,8 @@ fn other_built_in_models_are_detected() {
     expect_rows("a,1,2,x,acquire,,,\nb,3,4,y,acquire,,,\n", 0, "2 mutex");
     expect_rows("a,1,2,c,add,2,,\nb,3,4,c,get,,2,\n", 0, "1 counter");
     expect_rows("a,1,2,s,append,x,,\na,3,4,s,append,y,,\nb,5,6,s,get,,yx,\n", 1, "strings");
-    let append = r#"{"client":"a","start":1,"end":2,"op":"txn","input":[["append","k",1]],"output":[["append","k",1]]}"#;
+    let append = r#"{"client":"a","start":1,"end":2,"op":"txn","input":[["append","k",1]],
+        "output":[["append","k",1]]}"#;
     let read = r#"{"client":"b","start":3,"end":4,"op":"txn","input":[["r","k",null]],"output":[["r","k",[]]]}"#;
     expect(&["-"], &format!("{append}\n{read}"), 1, "T2 of client b");
 }
@@ -137,6 +142,21 @@ fn cells_and_other_models_mean_what_a_recorder_would_expect() {
     );
     expect_rows("a,1,2,k,cas,\"[null,\"\"\"\"]\",true,\n", 2, "no empty string");
     expect_rows("a,1,2,s,add,1,,\nb,3,4,s,read,,[],\nb,5,6,s,read,,[1],\n", 1, "VIOLATED");
+    expect(
+        &["-", "--model", "set"],
+        &format!("{HEADER}a,1,2,s,add,1,,\nb,3,4,s,read,,[],\nb,5,6,s,read,,[1],\n"),
+        1,
+        "VIOLATED",
+    );
+    expect_rows("a,1,2,1,put,5,,\na,3,4,1.0,get,,,\n", 2, "found 1.0 and 1");
+    expect(&["-", "--initial", "1.0"], &format!("{HEADER}a,1,2,k,get,,1.0,\n"), 0, "holds");
+    expect(
+        &["-"],
+        r#"{"client":1,"start":3,"end":4,"op":"get","output":2,"output":null}"#,
+        2,
+        "each field once",
+    );
+    expect(&["-"], "{:process 0 :type :invoke :f :write :value 7 :value 1}", 2, "only one :value");
     expect_rows("a,1,2,c,add,1,,\nb,3,4,c,read,,,\n", 1, "VIOLATED");
     expect_rows("a,1,2,c,add,1,1,\n", 2, "no output for add");
     expect_rows("a,1,2,,acquire,L1,,\n", 2, "the name of a lock");
@@ -161,5 +181,11 @@ fn a_client_is_one_session_and_keys_start_empty() {
     let between = |times, rest| [&*write, &txn(times, r#"["w","y",1]"#, rest), &read].join("\n");
     expect(&arguments, &between([4, 5], r#","error":"timeout""#), 1, "VIOLATED");
     expect(&arguments, &between([2, 5], ""), 4, "no session");
+    let (first, second) = (
+        txn([1, 2], r#"["append","x",1]"#, ""),
+        txn([3, 4], r#"["append","x",2]"#, r#","error":"timeout""#),
+    );
+    let read = txn([5, 6], r#"["r","x",[2,1]]"#, "").replace(r#""a""#, r#""b""#);
+    expect(&arguments, &[first, second, read].join("\n"), 1, "VIOLATED");
     expect(&["-"], &txn([1, 2], r#"["r","x",9]"#, ""), 1, "garbage-read");
 }

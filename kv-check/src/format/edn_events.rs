@@ -84,9 +84,13 @@ impl<'t> EdnEvent<'t> {
         entries: Vec<(Edn<'t>, Edn<'t>)>,
         ignored: &[String],
     ) -> Result<(), ParseError> {
-        let mut kind = None;
+        let (mut kind, mut seen) = (None, [false; 5]);
         for (name, found) in entries {
             let (Edn::Keyword(name) | Edn::Text(name)) = name else { continue };
+            let place = ["process", "type", "f", "key", "value"].iter().position(|it| *it == name);
+            if place.is_some_and(|place| std::mem::replace(&mut seen[place], true)) {
+                return Err(self.expected(&format!("only one :{name} in an event")));
+            }
             match (name, found) {
                 _ if ignored.iter().any(|ignored| ignored == name) => {}
                 ("process", Edn::Keyword("nemesis") | Edn::Text("nemesis")) => self.is_fault = true,

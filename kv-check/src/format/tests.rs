@@ -255,8 +255,8 @@ fn what_edn_has_that_histories_do_not_need_is_passed_over_or_refused() {
     }
     refused(Format::JepsenEdn, &read("#_ :x"), 2, 47, "discarded");
     refused(Format::JepsenEdn, &read(":x"), 2, 1, "a value for each key");
-    refused(Format::JepsenEdn, &read(":process 1.5"), 2, 1, ":process with a number");
-    refused(Format::JepsenEdn, &read(":process -1"), 2, 1, "not negative");
+    refused(Format::JepsenEdn, "{:process 1.5, :type :invoke}", 1, 1, ":process with a number");
+    refused(Format::JepsenEdn, "{:process -1, :type :invoke}", 1, 1, "not negative");
     refused(Format::JepsenEdn, &read(":type 1, :type :won"), 2, 1, ":type");
     refused(Format::JepsenEdn, "[{:process 1, :type :invoke, :f :read} 3]", 1, 40, "an event");
 }

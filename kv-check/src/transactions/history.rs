@@ -265,6 +265,21 @@ impl TxnHistory {
         format!("[{}]", names.join(" "))
     }
 
+    /// Puts each transaction of unknown outcome into the session of its client's previous one, if that was over.
+    pub(crate) fn join_unknown_outcomes(&mut self) {
+        let mut order: Vec<&mut Txn> = self.transactions.iter_mut().collect();
+        order.sort_by_key(|txn| txn.invoked);
+        let mut previous: HashMap<&str, Txn> = HashMap::new();
+        for txn in order {
+            let Some(client) = self.clients.get(txn.process as usize) else { continue };
+            if txn.completed != NEVER {
+                previous.insert(client, *txn);
+            } else if let Some(last) = previous.get(client.as_str()) {
+                txn.process = if last.completed < txn.invoked { last.process } else { txn.process };
+            }
+        }
+    }
+
     /// Returns true if a client has committed transactions under several process numbers.
     pub(crate) fn has_split_session(&self) -> bool {
         let mut processes: HashMap<&str, u32> = HashMap::new();

@@ -83,13 +83,13 @@ fn check(name: &'static str, registers: &Registers<'_>) -> Rule {
     sort::by_key(&mut order, |txn| history.transactions()[*txn].invoked);
     for txn in order.into_iter().filter(|txn| registers.committed[*txn]) {
         let about = history.transactions()[txn];
-        // One of unknown outcome may take effect after whatever its session does later.
-        if about.completed == super::NEVER {
-            continue;
-        }
         let session = sessions.entry(about.process).or_default();
+        // One of unknown outcome comes after the past of its session, but may take effect after whatever follows.
+        let is_unknown = about.completed == super::NEVER;
         for op in history.ops(txn) {
             match *op {
+                TxnOp::Write(version) if is_unknown => check.order_write(session, version),
+                _ if is_unknown => {}
                 TxnOp::Write(version) => check.wrote(session, version),
                 TxnOp::Read(key, version) => {
                     let version = version.filter(|version| registers.is_written(*version));
@@ -109,7 +109,7 @@ impl Check<'_> {
         }
     }
 
-    fn wrote(&mut self, session: &mut Session, version: Version) {
+    fn order_write(&mut self, session: &mut Session, version: Version) {
         match self.name {
             MONOTONIC_WRITES => self.before(session.last_write, version, Kind::Overwritten),
             WRITES_FOLLOW_READS => {
@@ -120,6 +120,10 @@ impl Check<'_> {
             }
             _ => {}
         }
+    }
+
+    fn wrote(&mut self, session: &mut Session, version: Version) {
+        self.order_write(session, version);
         session.wrote.insert(self.history.key_of(version).0, version);
         session.last_write = Some(version);
     }

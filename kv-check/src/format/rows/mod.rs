@@ -57,6 +57,10 @@ pub(super) fn read(reading: &Reading, files: &[(&str, &str)]) -> Result<Recordin
     }
     rows.sort_by_key(|row| (row.start.ticks, row.end));
     account.take(check_clocks(&rows));
+    if files.iter().any(|(_, text)| !table::is_json(text)) {
+        account.take(check_names(&rows, "key", |row| row.key.as_deref()));
+        account.take(check_names(&rows, "client", |row| Some(&row.client)));
+    }
     let (faults, rows): (Vec<Row>, Vec<Row>) =
         rows.into_iter().partition(|row| row.fault.is_some());
     note_ties(&rows, &mut account);
@@ -82,6 +86,25 @@ fn check_clocks(rows: &[Row]) -> Result<(), ParseError> {
             let what =
                 "expected the times of all rows to come from one clock, in one unit and notation";
             return Err(at_line(pair[1].line, what.to_owned()));
+        }
+    }
+    Ok(())
+}
+
+/// CSV does not say whether `1` and `1.0` are one number or two strings, and a wrong guess changes the verdict.
+fn check_names(
+    rows: &[Row],
+    field: &str,
+    name: fn(&Row) -> Option<&str>,
+) -> Result<(), ParseError> {
+    let names: BTreeMap<&str, &Row> =
+        rows.iter().filter_map(|row| Some((name(row)?, row))).collect();
+    for (name, row) in names.iter().filter(|(name, _)| name.ends_with(".0")) {
+        let number = value::of_cell(name);
+        if number != *name && names.contains_key(number.as_str()) {
+            return Err(row.expected(&format!(
+                "one spelling for each {field} in CSV; found {name} and {number}"
+            )));
         }
     }
     Ok(())

@@ -6,7 +6,7 @@ use serde_json::value::RawValue;
 
 use super::Step;
 use super::row::{Row, Status};
-use super::value::plain;
+use super::value::{of_cell, plain};
 use crate::custom::Operation;
 use crate::format::edn::{Edn, Reader};
 use crate::format::edn_events::{EdnEvent, NOTHING, name_operations};
@@ -103,8 +103,7 @@ pub(super) fn convert(
         return Ok(Recorded::Strings(calls(steps, account, string_action)));
     }
     check_types(rows(), account);
-    let history = keys(steps, account);
-    Ok(Recorded::Keys(json_lines::starting_with(history, reading.initial.as_deref(), account)))
+    Ok(Recorded::Keys(keys(steps, reading.initial.as_deref(), account)))
 }
 
 /// The calls of each key, without those that failed or are not understood.
@@ -250,7 +249,7 @@ fn check_types<'r>(rows: impl Iterator<Item = &'r Row>, account: &mut Account) {
     }
 }
 
-fn keys(steps: &[Step<'_>], account: &mut Account) -> History {
+fn keys(steps: &[Step<'_>], initial: Option<&str>, account: &mut Account) -> History {
     let mut history = History::new(Model::Kv);
     let mut positions: Vec<u64> = Vec::new();
     // Reports put values in quotes, so those of a string stay only where another type has the same text.
@@ -283,7 +282,8 @@ fn keys(steps: &[Step<'_>], account: &mut Account) -> History {
         }
     }
     account.remarks.timeline.renumber(&positions);
-    history
+    let initial = initial.map(|it| if has_types { text(&of_cell(it)) } else { it.to_owned() });
+    json_lines::starting_with(history, initial.as_deref(), account)
 }
 
 /// The request with its result, which counts only in a completion.
@@ -347,19 +347,20 @@ fn events(
     let mut reading = reading.clone();
     reading.nil_is_absent = true;
     let mut recorded = reading.events(&Source::of_events(events), reading.model, false, account)?;
-    apply_conventions(&mut recorded, &reading, account);
+    apply_conventions(&mut recorded, account);
     Ok(recorded)
 }
 
-/// Jepsen's readers allow for the habits of its tests. Here objects start empty, `null` means empty, and every read counts.
-fn apply_conventions(recorded: &mut Recorded, reading: &Reading, account: &mut Account) {
+/// Jepsen's readers allow for the habits of its tests. Here objects start empty, `null` means empty, and every read
+/// counts.
+fn apply_conventions(recorded: &mut Recorded, account: &mut Account) {
     let is_of_sessions = matches!(recorded, Recorded::Sessions(_));
     match recorded {
         Recorded::Apart(parts) => {
-            parts.iter_mut().for_each(|(_, part)| apply_conventions(part, reading, account))
+            parts.iter_mut().for_each(|(_, part)| apply_conventions(part, account))
         }
         Recorded::Set(record) => {
-            record.is_full |= reading.model.is_none();
+            record.is_full = true;
             for call in record.calls.iter_mut().filter(|call| call.completed != PENDING) {
                 if let SetAction::Read(found) = &mut call.action {
                     found.get_or_insert_default();
@@ -377,6 +378,7 @@ fn apply_conventions(recorded: &mut Recorded, reading: &Reading, account: &mut A
             history.starts_empty = true;
             account.remarks.notes.retain(|note| !note.contains(ASSUMED_INITIAL));
             history.clients.clone_from(&account.remarks.timeline.clients);
+            history.join_unknown_outcomes();
             if is_of_sessions && history.has_split_session() {
                 account.doubt(SPLIT_SESSION.to_owned());
             }

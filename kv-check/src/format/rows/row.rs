@@ -173,7 +173,9 @@ impl Row {
         // After a timeout, the end may be a zero value or a placeholder.
         let end = if status == Status::Unknown { None } else { end? };
         if end.is_some_and(|end| end.ticks < start.ticks || end.notation != start.notation) {
-            return Err("an end that is not before the start, in the same notation; it is a time, not a duration".into());
+            return Err("an end that is not before the start, in the same notation; \
+                        it is a time, not a duration"
+                .into());
         }
         let fault = values.word(Field::Fault);
         let op = values.word(Field::Op).unwrap_or_default();

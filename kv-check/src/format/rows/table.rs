@@ -1,7 +1,8 @@
 //! Splitting JSON and CSV files into records of named cells.
 
-use std::collections::BTreeMap;
+use std::fmt;
 
+use serde::de::{Deserialize, Deserializer, MapAccess, Visitor};
 use serde_json::value::RawValue;
 
 use super::row::Field;
@@ -36,8 +37,12 @@ fn delimiter_of(header: &str) -> u8 {
     [b',', b';', b'\t'].into_iter().find(|byte| header.as_bytes().contains(byte)).unwrap_or(b',')
 }
 
+pub(super) fn is_json(text: &str) -> bool {
+    text.trim_start().starts_with(['{', '['])
+}
+
 pub(super) fn read(text: &str, sink: &mut Sink<'_>) {
-    if text.trim_start().starts_with(['{', '[']) {
+    if is_json(text) {
         read_json(text, sink);
     } else if !text.trim().is_empty() {
         read_csv(text, sink);
@@ -56,8 +61,7 @@ fn read_json(text: &str, sink: &mut Sink<'_>) {
             let start = record.get().as_ptr().addr() - text.as_ptr().addr();
             line += memchr::memchr_iter(b'\n', &text.as_bytes()[offset..start]).count();
             offset = start;
-            let Ok(fields) = serde_json::from_str::<BTreeMap<String, &RawValue>>(record.get())
-            else {
+            let Ok(Fields(fields)) = serde_json::from_str(record.get()) else {
                 sink(Err(at_line(line, "expected a JSON object for each operation".to_owned())));
                 continue;
             };
@@ -71,6 +75,30 @@ fn read_json(text: &str, sink: &mut Sink<'_>) {
             });
             sink(cells.collect::<Result<_, _>>().map(|cells| (line, cells)));
         }
+    }
+}
+
+/// The fields of a JSON object. A map would hide repeated names.
+struct Fields<'t>(Vec<(String, &'t RawValue)>);
+
+impl<'t> Deserialize<'t> for Fields<'t> {
+    fn deserialize<D: Deserializer<'t>>(deserializer: D) -> Result<Self, D::Error> {
+        deserializer.deserialize_map(Self(Vec::new()))
+    }
+}
+
+impl<'t> Visitor<'t> for Fields<'t> {
+    type Value = Self;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("an object")
+    }
+
+    fn visit_map<A: MapAccess<'t>>(mut self, mut map: A) -> Result<Self, A::Error> {
+        while let Some(field) = map.next_entry()? {
+            self.0.push(field);
+        }
+        Ok(self)
     }
 }
 
