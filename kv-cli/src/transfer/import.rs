@@ -164,11 +164,14 @@ impl<'a> Source<'a> {
     /// and writing it would delete a key that the cluster may have had before.
     fn check_not_superseded(&self) -> Result<(), Failure> {
         // A record replaces another one with the same key and element. Other cells do not matter.
-        let identity = |record: &Record| {
+        let identities = |record: &Record| {
             let [key, value, _, field, ..] = record.cells();
             let element = if record.item.kind() == Kind::Set { value } else { field };
-            BuildHasherDefault::<DefaultHasher>::default().hash_one((key, element))
+            let hasher = BuildHasherDefault::<DefaultHasher>::default();
+            // A string has no element, and replaces the whole key.
+            [element, None].map(|element| hasher.hash_one((&key, element)))
         };
+        let identity = |record: &Record| identities(record)[0];
         // The line of each last record that has expired.
         let mut expired: BTreeMap<u64, u64> = BTreeMap::new();
         for row in self.rows()? {
@@ -183,10 +186,9 @@ impl<'a> Source<'a> {
         }
         for row in self.rows()? {
             let (line, records) = row?;
-            let mut live = records.iter().filter(|record| self.is_live(record));
-            if let Some(later) = live
-                .find_map(|record| expired.get(&identity(record)).filter(|later| line < **later))
-            {
+            let live = records.iter().filter(|record| self.is_live(record));
+            let mut replacements = live.flat_map(identities).filter_map(|it| expired.get(&it));
+            if let Some(later) = replacements.find(|later| line < **later) {
                 let what = format!(
                     "line {later} replaces line {line}, but has expired; remove one of them"
                 );

@@ -1,6 +1,7 @@
 //! Records as JSON lines.
 
 use std::collections::BTreeMap;
+use std::fmt;
 use std::io::{self, Write};
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -8,7 +9,7 @@ use base64::prelude::{BASE64_STANDARD, Engine as _};
 use kv_client::Bytes;
 use kv_transfer::record::{COLUMNS, Cells, quoted};
 use kv_types::values::EXPIRY_MAX;
-use serde::Deserialize;
+use serde::de::{Deserialize, Deserializer, MapAccess, Visitor};
 use serde_json::value::RawValue;
 
 use super::columns::Columns;
@@ -31,6 +32,30 @@ pub(crate) fn write(cells: &Cells, out: &mut dyn Write) -> io::Result<()> {
     writeln!(out, "}}")
 }
 
+/// The members of a JSON object. A map would lose their order, and hide repeated names.
+pub(super) struct Members<'a>(pub(super) Vec<(String, &'a RawValue)>);
+
+impl<'a> Deserialize<'a> for Members<'a> {
+    fn deserialize<D: Deserializer<'a>>(deserializer: D) -> Result<Self, D::Error> {
+        deserializer.deserialize_map(Self(Vec::new()))
+    }
+}
+
+impl<'a> Visitor<'a> for Members<'a> {
+    type Value = Self;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("an object")
+    }
+
+    fn visit_map<A: MapAccess<'a>>(mut self, mut map: A) -> Result<Self, A::Error> {
+        while let Some(member) = map.next_entry()? {
+            self.0.push(member);
+        }
+        Ok(self)
+    }
+}
+
 /// Parses a line that must be an object.
 pub(super) fn object<'a, T: Deserialize<'a>>(line: &'a str) -> Result<T, String> {
     if line.trim_start().starts_with('[') {
@@ -50,7 +75,13 @@ pub(super) fn object<'a, T: Deserialize<'a>>(line: &'a str) -> Result<T, String>
 
 /// The cells of a line; none for the last line of a scan over HTTP.
 pub(super) fn read(line: &str, columns: Columns<'_>) -> Result<Option<Cells>, String> {
-    let mut object: BTreeMap<String, &RawValue> = object(line)?;
+    let Members(members) = object(line)?;
+    let mut object: BTreeMap<String, &RawValue> = BTreeMap::new();
+    for (name, value) in members {
+        if object.insert(name.clone(), value).is_some() && columns.place(&name)?.is_some() {
+            return Err(format!("the column {} appears twice", quoted(name.as_bytes())));
+        }
+    }
     if object.keys().eq(["at", "count", "done"]) {
         return Ok(None);
     }

@@ -37,7 +37,13 @@ impl<'a, R: Read> Records<'a, R> {
             _ => Columns::Own,
         };
         let (mut lines, mut table): (Lines<R>, Option<Table>) = (Lines::new(source), None);
-        if let Some(first) = lines.next_filled()? {
+        let mut first: Option<String> = lines.next_filled()?;
+        // Spreadsheets announce their delimiter in this way.
+        let announces = |line: &String| line.strip_prefix("sep=").is_some_and(|it| it.len() == 1);
+        if args.no_header && first.as_ref().is_some_and(announces) {
+            first = lines.next_filled()?;
+        }
+        if let Some(first) = first {
             let is_json: bool = is_json(args, &first);
             table =
                 args.no_header.then(|| Table::without_header(&first, args.quotes)).transpose()?;

@@ -50,6 +50,16 @@ fn a_row_that_could_be_the_header_stops_the_import() {
     import("--table t", "name;type;\nann;id;x\nbob;y;z\n").exits(2).says("--key");
     import("--table t", "a1,Ann,ID\na2,Bob,CA\n").exits(2).says("--key");
     import("--table t", "1,Ann,ID\n2,Bob,CA\n").exits(2).says("--key");
+    import("--table t", "1,Ann,\nid,name,zip\n2,Bob,5\n").exits(2).says("look like rows");
+    import("--table known", "id,name\n1,Ann\n").succeeds();
+    import("--table known", "3,Cy\nid,name\n2,Bob\n").exits(2).says("look like rows");
+    cluster.kv("import - --no-header").input("sep=;\nalone;1\n").succeeds();
+    cluster.kv("get sep=").exits(1);
+    import("", "key,value,type,field,expires\nh,1,hash,f,\nh,2,,,2001-01-01T00:00:00Z\n")
+        .exits(2)
+        .says("has expired");
+    let twice = r#"{"key":"a","value":"1","key":"b"}"#;
+    cluster.kv("import - --format jsonl").input(twice).exits(2).says("appears twice");
     import("", "name,kind\nx,y\nkey,value\nc,d\n").exits(2).says("look like rows");
     for rows in [
         "a,1\n",

@@ -1,11 +1,8 @@
 //! Reads a CSV or JSON Lines file with arbitrary columns.
 
-use std::fmt;
 use std::io::Read;
 
 use kv_transfer::record::quoted;
-use serde::de::{Deserialize, Deserializer, MapAccess, Visitor};
-use serde_json::value::RawValue;
 
 use super::cells::Cell;
 use crate::args::{ImportArgs, Quotes};
@@ -78,6 +75,19 @@ impl Header {
                 )
             })?,
         };
+        let is_row = |line: &Self| {
+            line.title_count < header.title_count
+                && line.width() > 1
+                && line.cell_count == header.cell_count
+                && !line.begins_with("# ")
+        };
+        if args.key.is_none() && candidates.iter().any(is_row) {
+            return Err(format!(
+                "line {} could be the header, but the lines above it look like rows; move it to the top, or skip \
+                 those lines by naming its key column with --key COLUMN",
+                header.last_line
+            ));
+        }
         for (at, name) in header.names.iter().enumerate() {
             if position(&header.names[..at], name).is_some() {
                 return Err(format!("line {}: {}", header.last_line, repeated(name)));
@@ -298,7 +308,7 @@ impl<'a, R: Read> Rows<'a, R> {
 
     fn read_json(&mut self, line: &str) -> Result<Vec<Cell>, String> {
         let mut cells: Vec<Option<Cell>> = vec![None; self.names.len()];
-        let Members(members) = jsonl::object(line)?;
+        let jsonl::Members(members) = jsonl::object(line)?;
         for (name, value) in members {
             let at: usize = position(&self.names, &name).unwrap_or(self.names.len());
             if name.is_empty() {
@@ -322,29 +332,5 @@ impl<'a, R: Read> Rows<'a, R> {
             }
         }
         Ok(cells.into_iter().map(|cell| cell.unwrap_or(Cell::Null)).collect())
-    }
-}
-
-/// The members of a JSON object. A map would lose their order, and hide repeated names.
-struct Members<'a>(Vec<(String, &'a RawValue)>);
-
-impl<'a> Deserialize<'a> for Members<'a> {
-    fn deserialize<D: Deserializer<'a>>(deserializer: D) -> Result<Self, D::Error> {
-        deserializer.deserialize_map(Self(Vec::new()))
-    }
-}
-
-impl<'a> Visitor<'a> for Members<'a> {
-    type Value = Self;
-
-    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("an object")
-    }
-
-    fn visit_map<A: MapAccess<'a>>(mut self, mut map: A) -> Result<Self, A::Error> {
-        while let Some(member) = map.next_entry()? {
-            self.0.push(member);
-        }
-        Ok(self)
     }
 }
