@@ -151,6 +151,8 @@ fn verify_passes_nodes_that_are_killed_and_fails_an_etcd_that_loses_its_data() {
     let test = |endpoints: &str| {
         verify(&[&format!("etcd://{endpoints}"), "--seconds", "7", "--min-ok", "5"])
     };
+    // Clients would fall back to the other endpoints, and leave this one untested.
+    assert_eq!(test(&format!("{},{other}", own[0])).output().unwrap().status.code(), Some(3));
     let output = under_faults(test(&own.join(",")), &cluster.path("ours"), |round| {
         cluster.kill(round % 3);
         cluster.restart(round % 3);

@@ -96,6 +96,19 @@ impl Remote {
         self
     }
 
+    /// Clients that each use only one of the endpoints.
+    pub(crate) fn one_for_each_server(self) -> Vec<Self> {
+        let Self { runtime, endpoints, login, time_limit, .. } = self;
+        let client = |endpoint| Self {
+            runtime: Arc::clone(&runtime),
+            endpoints: vec![endpoint],
+            login: login.clone(),
+            time_limit,
+            connection: None,
+        };
+        endpoints.into_iter().map(client).collect()
+    }
+
     /// Calls a method such as `KV/Range`. The request is sent at most once.
     pub(super) fn call<T: Message + Default>(
         &mut self,

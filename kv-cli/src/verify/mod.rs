@@ -78,11 +78,14 @@ pub(crate) fn run(
         cleaner.transact(&[Step::Read(prefix.clone())]).map_err(|error| *error.failure)?;
     }
 
-    let mut servers: Vec<Tested> = match &args.url {
-        Some(url) if !etcd::is_url(url) => {
-            Tested::new(url, &args.tls, session.time_limit, 0)?.one_for_each_server()
+    let mut servers: Vec<Box<dyn Target>> = match &args.url {
+        Some(url) if etcd::is_url(url) => {
+            boxed(etcd::Remote::new(url, &args.tls, session.time_limit)?.one_for_each_server())
         }
-        _ => Vec::new(),
+        Some(url) => {
+            boxed(Tested::new(url, &args.tls, session.time_limit, 0)?.one_for_each_server())
+        }
+        None => Vec::new(),
     };
     // Clients would fall back to the other servers, and the test would pass without this one.
     for server in &mut servers {
@@ -185,7 +188,12 @@ fn save(args: &VerifyArgs, all: &[Checked]) -> io::Result<Option<PathBuf>> {
     report::write_files(&directory, all).map(|()| Some(directory))
 }
 
-/// Runs the clients and the faults. Returns the number of faults, the end of the load, and any reason why the run cannot pass.
+fn boxed(targets: Vec<impl Target + 'static>) -> Vec<Box<dyn Target>> {
+    targets.into_iter().map(|target| Box::new(target) as Box<dyn Target>).collect()
+}
+
+/// Runs the clients and the faults. Returns the number of faults, the end of the load, and any reason why the run
+/// cannot pass.
 fn load(
     session: &Session,
     args: &VerifyArgs,
