@@ -87,7 +87,8 @@ fn a_row_that_could_be_the_header_stops_the_import() {
     let fields =
         "key,value,type,field,field_expires\nh,old,hash,f,\nh,new,hash,f,2020-01-01T00:00:00Z\n";
     import("", fields).exits(2).says("line 3 replaces");
-    import("--table t", "Report,,Page 1\nid,name,state\n1,Ann,ID\n").succeeds();
+    import("--table t", "Report,,\nid,name,state\n1,Ann,ID\n").succeeds();
+    import("--table u --key id", "Report,,Page 1\nid,name,state\n1,Ann,ID\n").succeeds();
 }
 
 #[test]
