@@ -146,20 +146,15 @@ impl Node {
         };
         let is_set_aside =
             node.core.identity.repair.as_ref().is_some_and(|repair| repair.is_set_aside);
+        let is_removed =
+            node.core.identity.map.as_ref().is_some_and(|map| map.is_removed(node.core.config.id));
         match recovered.damage {
-            Some(damage) if is_set_aside => {
+            Some(damage) if !is_set_aside => node.become_suspect(damage),
+            // It would never learn of its removal a second time, and has nothing to repair.
+            _ if is_removed => map::stay_removed(&mut node.core),
+            Some(damage) => {
                 node.core.outbox.push(Output::Event(Event::Damaged(damage)));
                 node.start_replicas(recovered.groups);
-            }
-            Some(damage) => node.become_suspect(damage),
-            None if node
-                .core
-                .identity
-                .map
-                .as_ref()
-                .is_some_and(|map| map.is_removed(node.core.config.id)) =>
-            {
-                map::stay_removed(&mut node.core)
             }
             None if node.core.identity.cluster.is_some() => node.start_replicas(recovered.groups),
             None => {}
