@@ -285,6 +285,11 @@ pub enum Event {
         /// The reason.
         reason: IgnoreReason,
     },
+    /// A quorum agrees that a leader takes too long to respond, so this node lets an election replace it.
+    LeaderUnresponsive {
+        /// The leader.
+        node: NodeId,
+    },
 }
 
 /// The reason for dropping a frame. A dropped frame changes no state.

@@ -670,6 +670,12 @@ impl Executor {
             Event::PeerChanged { node, state } => {
                 tracing::info!(peer = node.0, ?state, "{me} now sees peer {node} as {state:?}");
             }
+            Event::LeaderUnresponsive { node } => {
+                tracing::warn!(
+                    "{me} stops following {node}, which takes longer than an election timeout to respond; check \
+                     the CPU and the network of {node}"
+                );
+            }
             Event::Stale { by } => {
                 tracing::error!(
                     "{me} is stopping: {by} reports that its data directory is a stale copy"

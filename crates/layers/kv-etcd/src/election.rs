@@ -130,6 +130,7 @@ impl<S: Store + 'static> Session<S> {
                 .iter()
                 .any(is_relevant)
             {}
+            kv_types::mark!(EtcdContenderGone);
             planted!(EtcdLockSkipsHolder, return Ok(self.etcd.header(position)));
         }
     }

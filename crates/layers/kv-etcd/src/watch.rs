@@ -228,6 +228,7 @@ impl<S: Store + 'static, P: Peer> Stream<'_, S, P> {
                 self.watches.values().all(|watch| watch.position == self.target);
             planted!(EtcdProgressEarly, is_synced = true);
             if is_synced {
+                kv_types::mark!(EtcdProgress);
                 self.wanted_progress = None;
                 self.peer.send(self.response(NO_WATCH, self.target)).await?;
             }

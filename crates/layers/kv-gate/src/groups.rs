@@ -136,6 +136,7 @@ pub(crate) async fn run(
         Role::Member(leader, baton) => {
             let (result, baton) = take_turn(cx, commands, baton).await;
             cx.shared.with(|state| tell(state, leader, Word::Returned(baton)));
+            kv_types::mark!(TransactionShared);
             let Word::End(end) = listen(cx).await else { unreachable!("the end follows the turn") };
             let end: End = if planted!(AnsweredBeforeGroup) { End::Committed } else { end };
             (Some(result), if planted!(MemberRunsTwice) { End::Failed } else { end })

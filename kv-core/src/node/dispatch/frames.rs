@@ -49,6 +49,7 @@ impl Node {
                 if !self.copies.check_run(&mut self.core, &frame) {
                     return;
                 }
+                self.moves.watchdog.on_frame(&mut self.core, frame.from);
                 if let Some(link) = self.core.links.get_mut(&frame.from) {
                     link.on_heard(self.core.now);
                 }
@@ -62,10 +63,15 @@ impl Node {
 
     fn on_peer_message(&mut self, from: NodeId, message: PeerMessage) {
         match message {
+            message if self.moves.watchdog.ignores(&self.core, from, &message) => {}
             PeerMessage::Formation(_) | PeerMessage::Run(_) => {}
+            PeerMessage::Watchdog(message) => {
+                self.moves.watchdog.on_message(&mut self.core, from, message)
+            }
             PeerMessage::Clock { unix_ms } => self.core.on_clock(from, unix_ms),
             PeerMessage::Confirm { boot, round, version, leads } => {
                 confirm::on_confirm(&mut self.core, from, boot, round, version, leads);
+                self.moves.watchdog.on_confirm(&mut self.core, from, boot);
             }
             PeerMessage::Confirmed(confirmation) => self.on_confirmation(from, confirmation),
             PeerMessage::Map(message) => self.on_map_message(from, message),

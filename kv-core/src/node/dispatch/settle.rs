@@ -179,6 +179,7 @@ impl Node {
     pub(super) fn on_heartbeat_timeout(&mut self) {
         let Some(lateness) = confirm::begin_heartbeat(&mut self.core) else { return };
         self.moves.slowness.on_heartbeat(&mut self.core, lateness);
+        self.moves.watchdog.on_heartbeat(&mut self.core);
         self.snapshots.resend_chunks(&mut self.core);
         if self.maps.take_turn(&mut self.core) {
             self.remove_replicas();

@@ -13,6 +13,7 @@ use alloc::vec::Vec;
 use core::time::Duration;
 
 use super::slowness::Slowness;
+use super::slowness::watchdog::Watchdog;
 use super::spreading::Spreading;
 use crate::cluster::ShardEntry;
 use crate::id::{Epoch, NodeId, ShardId, Term};
@@ -35,6 +36,7 @@ pub(crate) struct Moves {
     /// The loads by which leaderships move.
     pub(crate) spreading: Spreading,
     pub(crate) slowness: Slowness,
+    pub(crate) watchdog: Watchdog,
 }
 
 impl Moves {

@@ -41,6 +41,11 @@ impl Echo {
         now.saturating_since(self.unanswered_since().unwrap_or(now)).max(self.round_trip())
     }
 
+    /// Like [`Echo::delay`], but without any smoothing.
+    pub(crate) fn current_delay(&self, now: Instant) -> Duration {
+        now.saturating_since(self.unanswered_since().unwrap_or(now)).max(self.latest)
+    }
+
     /// Like [`Echo::delay`], but at least the latest round trip. The average follows a growing queue too slowly,
     /// because each sample takes longer than the one before.
     pub(crate) fn worst_delay(&self, now: Instant) -> Duration {

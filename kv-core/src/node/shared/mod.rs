@@ -32,6 +32,7 @@ pub(super) mod reading;
 pub(super) mod replica;
 pub(super) mod replies;
 pub(super) mod rounds;
+pub(super) mod stalls;
 pub(super) mod stamps;
 pub(super) mod states;
 pub(super) mod timing;
@@ -94,6 +95,7 @@ pub(super) struct Core {
     pub(super) faster_peer: Option<NodeId>,
     /// A node that has recovered from that gets no leadership back before this time.
     pub(super) probation_until: Instant,
+    pub(super) stalls: stalls::Stalls,
 
     // The cluster.
     pub(super) map: Option<ClusterMap>,
@@ -176,6 +178,7 @@ impl Core {
             is_stopping: false,
             faster_peer: None,
             probation_until: Instant::ZERO,
+            stalls: stalls::Stalls::default(),
             map: None,
             meta_leader: None,
             zones: Default::default(),
@@ -217,6 +220,16 @@ impl Core {
 
 impl Core {
     pub(super) fn advance(&mut self, now: Instant) {
+        let stall_min = self.config.timings.heartbeat / 2;
+        if now > self.now + stall_min {
+            // Followers have no heartbeats, but they gossip.
+            let timers = [self.rounds.heartbeat_at, self.gossip.as_ref().and_then(|it| it.due_at)];
+            let due_at = timers.into_iter().flatten().min().map(|at| at.max(self.now));
+            if let Some(due_at) = due_at.filter(|at| now > *at + stall_min) {
+                planted!(StallsForgotten, return self.now = now);
+                self.stalls.note(due_at, now.saturating_since(due_at));
+            }
+        }
         self.now = self.now.max(now);
         if self.now >= self.recorder.second_ends_at {
             self.recorder.turn(self.now);

@@ -148,6 +148,7 @@ fn size(message: &PeerMessage) -> usize {
         | PeerMessage::Run(_)
         | PeerMessage::Leaders(_)
         | PeerMessage::ProbeReply(_)
+        | PeerMessage::Watchdog(_)
         | PeerMessage::OwnZone(_)
         | PeerMessage::Zones(_)
         | PeerMessage::Diverged { .. } => 64,

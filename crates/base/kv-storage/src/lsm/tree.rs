@@ -262,6 +262,7 @@ impl Tree {
     /// Makes a flushed memtable, its metadata and its range deletions durable in one edit.
     fn complete_flush(&mut self, job: &mut FlushJob) -> Result<bool, TreeError> {
         let table = job.finish(&self.disk)?;
+        kv_types::mark!(TableWritten);
         let sealed = self.sealed.front().expect("a flush has its memtable");
         let watermarks = sealed.watermarks.clone();
         let forgets = planted!(self.disk.options.mutants, FlushWithoutApplied);
@@ -423,6 +424,7 @@ impl Tree {
 
     /// Exchanges the tables of a compaction in one edit.
     fn complete_compaction(&mut self, job: &CompactionJob) -> Result<bool, TreeError> {
+        kv_types::mark!(Compacted);
         let level = job.plan.output_level;
         let added = job.outputs.iter().map(|table| (level, table.clone())).collect();
         self.install(Edit { removed: numbers(&job.plan), ..Edit::default() }, added)?;

@@ -39,7 +39,10 @@ impl Machine {
             Seen::Expired => Some(Outcome::SessionExpired),
             Seen::Never => None,
             Seen::Before(_) | Seen::Superseded if planted!(SessionTableIgnored) => None,
-            Seen::Before(Remembered::Written(result)) => Some(Outcome::Written(result)),
+            Seen::Before(Remembered::Written(result)) => {
+                crate::mark!(RetryRecognized);
+                Some(Outcome::Written(result))
+            }
             Seen::Before(Remembered::InRow(_)) if planted!(UpdateRunsTwice) => None,
             Seen::Before(Remembered::InRow(at)) => {
                 let row = own_row(view, &numbered(KeyspaceId::RESULTS, at.0), Timestamp::MAX)?;

@@ -171,6 +171,22 @@ marks! {
     LockGuarded = "lock-guarded",
     /// A backup has listed a page of keys, and has yet to read their values.
     BackupListed = "backup-listed",
+    /// A follower has begun to ignore a leader that is too slow.
+    LeaderIgnored = "leader-ignored",
+    /// A flush has written its table, which the manifest does not list yet.
+    TableWritten = "table-written",
+    /// A compaction has written its tables, and is about to replace their inputs.
+    Compacted = "compacted",
+    /// A replica has recognized a retried write, and repeats its result.
+    RetryRecognized = "retry-recognized",
+    /// A Redis command has run in a transaction that it shares with others, and waits for the commit.
+    TransactionShared = "transaction-shared",
+    /// A Redis frontend that is stopping or has no quorum sends a client elsewhere.
+    DiscoveryRefused = "discovery-refused",
+    /// An etcd watch has caught up, and is about to say so.
+    EtcdProgress = "etcd-progress",
+    /// An etcd lock or election has seen a change among the contenders before it.
+    EtcdContenderGone = "etcd-contender-gone",
 }
 
 static LISTENER: OnceRef<'static, fn(Mark)> = OnceRef::new();

@@ -46,7 +46,7 @@ pub use peer::{
     KeyspaceMessage, Lead, LeadersMessage, LevelMessage, Load, MapMessage, NodeRequest,
     OracleMessage, PeerFrame, PeerMessage, Probe, ProbeReply, RaftMessage, Receipt, SafeTime,
     SafeTimeMessage, SchemaMessage, ShardSchema, SnapshotMessage, Standing, TxnMessage, VoteKind,
-    Wait,
+    Wait, WatchdogMessage,
 };
 pub use refusal::{Refusal, RefusalClass};
 pub use sharing::RequestPacker;

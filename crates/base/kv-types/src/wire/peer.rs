@@ -136,6 +136,38 @@ pub enum PeerMessage {
     OwnZone(alloc::string::String),
     /// The zones of all members, from the meta leader. Since version 11.
     Zones(Arc<crate::zones::Zones>),
+    /// A message by which followers watch the response time of a leader. Since version 12.
+    Watchdog(WatchdogMessage),
+}
+
+/// The messages by which followers detect a leader that is alive but too slow. A `stamp` is a reading of the asking
+/// node's clock, which the response repeats.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum WatchdogMessage {
+    /// From a follower to its leader.
+    Ping {
+        /// The time.
+        stamp: u64,
+    },
+    /// The response, with the next heartbeat.
+    Pong {
+        /// As in the ping.
+        stamp: u64,
+    },
+    /// From a follower to its peers: the leader has not responded promptly for a while.
+    Complain {
+        /// The leader.
+        leader: NodeId,
+        /// The time.
+        stamp: u64,
+    },
+    /// The response of a peer that sees the same.
+    Agree {
+        /// As in the complaint.
+        leader: NodeId,
+        /// As in the complaint.
+        stamp: u64,
+    },
 }
 
 /// One of a series of messages by which the voters of a shard compare their response times.

@@ -47,6 +47,8 @@ pub(super) const VERSION_BATCHES: u8 = 11;
 pub(super) const VERSION_FEWER_ROUNDS: u8 = 12;
 /// The version that adds the state of cluster time, and the operations of level 4.
 const VERSION_TIME: u8 = 12;
+/// The first version in which followers watch the response time of their leader.
+const VERSION_WATCHDOG: u8 = 12;
 /// The newest version that this program speaks.
 pub const VERSION_NEWEST: u8 = 12;
 
@@ -366,6 +368,7 @@ impl PeerMessage {
             | Self::SafeTime(_) => VERSION_FIRST,
             Self::Access(AccessMessage::CopyWith(..)) => VERSION_ACCESS_EXTRAS,
             Self::Probe(_) | Self::ProbeReply(_) => VERSION_PROBES,
+            Self::Watchdog(_) => VERSION_WATCHDOG,
             Self::OwnZone(_) | Self::Zones(_) => version_of(FormatLevel::ZONES),
             Self::Schema(SchemaMessage::Ask(Some(schema))) => version_of(schema.level()),
             Self::Clock { .. }

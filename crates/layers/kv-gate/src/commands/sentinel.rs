@@ -39,6 +39,7 @@ fn address(cx: &Cx, sentinel: &Sentinel) -> Result<[Reply; 2]> {
         cx.shared.with(|state| (state.draining.is_stopping, state.draining.evict_at.is_some()));
     planted!(IsolatedNodeNamesItself, is_isolated = false);
     if is_stopping || is_isolated {
+        kv_types::mark!(DiscoveryRefused);
         let reason: &str = if is_stopping { "is shutting down" } else { "cannot reach a quorum" };
         return Err(Error::Command(format!("CLUSTERDOWN this node {reason}; ask another node")));
     }

@@ -11,10 +11,13 @@
 //! A slow node keeps comparing itself as a follower. It recovers only by meeting a stricter bound several times in a
 //! row, and then waits out a probation that doubles with each relapse, so leadership does not flap.
 //!
+//! A node that is too slow to get through these stages is replaced by its followers: see [`watchdog`].
+//!
 //! **May touch:** `faster_peer` and `probation_until`, by which leaderships are handed over; the outbox. It may
 //! have a replica repeat a write, or step down.
 
 mod series;
+pub(crate) mod watchdog;
 
 use alloc::vec;
 use core::mem;
@@ -84,6 +87,12 @@ impl Backoff {
 pub(crate) struct Slowness {
     stage: Stage,
     suspicion: u32,
+    /// The start of the current series of slow heartbeats.
+    slow_since: Option<Instant>,
+    /// True if the current comparison began with such a series, which may be over by stage 3.
+    began_at_onset: bool,
+    /// Until then, the next series goes straight to stage 3.
+    retry_until: Instant,
     /// The bytes written to the log as of the last heartbeat, and their smoothed number per heartbeat.
     written_bytes: u64,
     write_rate: u64,
@@ -125,10 +134,20 @@ impl Slowness {
         let total: u64 = core.unwritten.total_bytes;
         self.write_rate =
             (15 * self.write_rate + total - mem::replace(&mut self.written_bytes, total)) / 16;
+        let local: Duration = lateness + core.disk.sync_time(core.now);
+        let is_slow_now = suspicious_shard(core, |it| local + it.current_delay(core.now)).is_some();
+        self.slow_since = is_slow_now.then(|| self.slow_since.unwrap_or(core.now));
         if self.stage != Stage::Watching {
             return;
         }
-        let local: Duration = lateness + core.disk.sync_time(core.now);
+        let heartbeat: Duration = core.config.timings.heartbeat;
+        let is_onset: bool = self.slow_since.is_some_and(|since| core.now < since + heartbeat * 2);
+        if is_onset && core.now < mem::take(&mut self.retry_until) {
+            self.stage = self.drain(core);
+            return;
+        }
+        let stalled: Duration = core.stalls.mean_delay(core.now);
+        let local: Duration = local + stalled;
         let Some((_, shard)) = suspicious_shard(core, |echo| local + echo.delay(core.now)) else {
             self.suspicion = self.suspicion.saturating_sub(1);
             return;
@@ -137,7 +156,12 @@ impl Slowness {
         let skipped: u32 =
             (lateness.as_nanos() / core.config.timings.heartbeat.as_nanos()).min(4) as u32;
         self.suspicion = SUSPICION_MAX.min(self.suspicion + SUSPICION_STEP * (1 + skipped));
-        if self.suspicion == SUSPICION_MAX && core.now >= self.next_at {
+        // If the node is slow only part of the time, a stage must fit into one of its slow periods.
+        let lasting: Duration = heartbeat * if self.comparison_count == 0 { 19 } else { 40 };
+        let is_lasting: bool = self.slow_since.is_some_and(|since| core.now >= since + lasting);
+        let is_due: bool = is_onset || is_lasting || stalled >= MARGIN;
+        if self.suspicion == SUSPICION_MAX && core.now >= self.next_at && is_due {
+            self.began_at_onset = is_onset;
             (self.suspicion, self.shard, self.padding) = (0, shard, Bytes::new());
             self.compare(core, Stage::Comparing);
         }
@@ -245,13 +269,7 @@ impl Slowness {
                 .is_some_and(|(time, _)| time >= core.config.timings.election_max);
         planted!(SlowLeaderStays, is_stuck = false);
         self.stage = match (self.stage, slow) {
-            (Stage::Comparing, _) if slow.is_some() || is_stuck => {
-                // A little more than the real load, so that a link which that load saturates builds a queue.
-                let bytes: u64 = self.write_rate * 5 / 4 / u64::from(PROBES_PER_HEARTBEAT);
-                self.padding = vec![0; bytes.min(PADDING_BYTES_MAX) as usize].into();
-                self.next_at = core.now + MARGIN;
-                Stage::Draining { until: core.now + time_limit(core) }
-            }
+            (Stage::Comparing, _) if slow.is_some() || is_stuck => self.drain(core),
             (Stage::Confirming, Some((own, (best, peer)))) => {
                 self.demote(core, own, best, peer);
                 // A transfer is abandoned if its round trip takes this long.
@@ -268,6 +286,9 @@ impl Slowness {
             (Stage::Confirming, None) => {
                 // Each confirmation delays requests, so a node that stays busy makes ever fewer.
                 self.next_at = self.busy.next_end(core.now, PAUSE);
+                if mem::take(&mut self.began_at_onset) {
+                    self.retry_until = core.now + 2 * PAUSE;
+                }
                 Stage::Watching
             }
             (Stage::Slow { .. }, _) if !is_fast => {
@@ -284,6 +305,15 @@ impl Slowness {
             }
             (Stage::Watching | Stage::Comparing | Stage::Draining { .. }, _) => Stage::Watching,
         };
+    }
+
+    /// Begins stage 3.
+    fn drain(&mut self, core: &Core) -> Stage {
+        // A little more than the real load, so that a link which that load saturates builds a queue.
+        let bytes: u64 = self.write_rate * 5 / 4 / u64::from(PROBES_PER_HEARTBEAT);
+        self.padding = vec![0; bytes.min(PADDING_BYTES_MAX) as usize].into();
+        self.next_at = core.now + MARGIN;
+        Stage::Draining { until: core.now + time_limit(core) }
     }
 
     fn demote(&mut self, core: &mut Core, own: Duration, best: Duration, peer: NodeId) {

@@ -112,7 +112,8 @@ impl Series {
     pub(super) fn result(&self, core: &Core) -> Option<Duration> {
         quorum_time(core, self.shard, |peer| {
             let replies: &Replies = self.replies.get(&peer)?;
-            (replies.count == TIMED_COUNT).then_some(replies.sum / TIMED_COUNT + replies.sync?)
+            let round_trip = (replies.sum / TIMED_COUNT).max(core.stalls.mean_delay(core.now));
+            (replies.count == TIMED_COUNT).then_some(round_trip + replies.sync?)
         })
     }
 

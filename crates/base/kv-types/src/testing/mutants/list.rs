@@ -674,6 +674,10 @@ declare_mutants! {
     // Gray failures.
     /// A leader keeps its shards although another node responds much faster.
     SlowLeaderStays = "slow-leader-stays",
+    /// Followers keep a leader that takes seconds to respond, as long as it sends heartbeats.
+    CrawlingLeaderFollowed = "crawling-leader-followed",
+    /// A node that keeps stalling is judged only by what it does between its stalls.
+    StallsForgotten = "stalls-forgotten",
     /// A leader compares its response time under load with that of idle followers.
     BusyTakenForSlow = "busy-taken-for-slow",
     /// A node that is still slow gets its leaderships back.
