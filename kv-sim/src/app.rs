@@ -364,7 +364,7 @@ impl Sim {
                     problems.join("; ")
                 ))
             })?;
-        Ok(Loaded { path: given.path.clone(), scenario, text })
+        Ok(Loaded::new(protocol, &given.path, scenario, text))
     }
 
     fn explain(
@@ -434,7 +434,7 @@ impl Sim {
 
 fn load(path: &Path, protocol: &ApplicationProtocol) -> Result<Loaded, SimFailure> {
     let (scenario, text) = load_with_text(path, &protocol.workloads()).map_err(unrun)?;
-    Ok(Loaded { path: path.into(), scenario, text })
+    Ok(Loaded::new(protocol, path, scenario, text))
 }
 
 /// The failed checks of a run, in full, since they hold the messages of assertions.

@@ -9,12 +9,12 @@ use std::time::Duration;
 
 use clap::{Args, Parser, Subcommand};
 
-use crate::engine::{System as _, tasks};
+use crate::engine::tasks;
 use crate::protocol::{Mutant, Protocol};
 use crate::report::Verdict;
 use crate::runner::{Job, Loaded, Program, RunError, processors};
 use crate::scenario::nearest::nearest;
-use crate::scenario::{LoadError, SEED_LIMIT, Scenario, load_with_text};
+use crate::scenario::{LoadError, SEED_LIMIT, Scenario, load_with_text, swarm};
 use crate::shrink::Shrink;
 use crate::sweep::{Sweep, part_of};
 use crate::zoo::{self, Ground};
@@ -58,9 +58,8 @@ struct RunArgs {
     /// Random seed, 0 to 2^53-1. Default: the seed stored in a shrunk scenario, or a random one, printed first.
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(..SEED_LIMIT))]
     seed: Option<u64>,
-    /// Of the scenario's choices, always take this kind of workload, and let the seed draw the rest.
-    #[arg(long, value_name = "KIND")]
-    workload: Option<String>,
+    #[command(flatten)]
+    variation: Variation,
     /// Print the full report as one JSON object.
     #[arg(long)]
     json: bool,
@@ -76,6 +75,20 @@ struct RunArgs {
     /// Enable a mutant, which is a deliberate bug (needs the feature `mutants`).
     #[arg(long, value_name = "ID")]
     mutant: Option<String>,
+}
+
+#[derive(Debug, Args)]
+struct Variation {
+    /// Of the scenario's choices, always take this kind of workload, and let the seed draw the rest.
+    #[arg(long, value_name = "KIND")]
+    workload: Option<String>,
+    /// Keep the scenario's workload, settings and faults, drop its goals, and let the seed draw the cluster, further
+    /// modes and further faults.
+    #[arg(long, conflicts_with = "strict")]
+    swarm: bool,
+    /// Treat a run as invalid if it is short or any check has seen too little, unless the scenario sets run.validity.
+    #[arg(long)]
+    strict: bool,
 }
 
 #[derive(Debug, Subcommand)]
@@ -98,9 +111,8 @@ enum Command {
         /// Apply the random choices that this seed makes.
         #[arg(long, value_name = "N")]
         seed: Option<u64>,
-        /// Of the scenario's choices, always take this kind of workload, and let the seed draw the rest.
-        #[arg(long, value_name = "KIND", requires = "seed")]
-        workload: Option<String>,
+        #[command(flatten)]
+        variation: Variation,
     },
     /// Print the JSON schema of scenario files, for editors.
     Schema,
@@ -146,9 +158,8 @@ struct SweepArgs {
     /// Scenario files or names of built-in scenarios.
     #[arg(value_name = "SCENARIO.toml", required = true)]
     scenarios: Vec<PathBuf>,
-    /// Of the scenario's choices, always take this kind of workload, and let the seed draw the rest.
-    #[arg(long, value_name = "KIND")]
-    workload: Option<String>,
+    #[command(flatten)]
+    variation: Variation,
     /// Number of parallel runs. Default: the number of CPUs.
     #[arg(long, value_name = "J", value_parser = clap::value_parser!(u16).range(1..=1024))]
     jobs: Option<u16>,
@@ -162,6 +173,9 @@ struct SweepArgs {
     /// Fail if any failpoint was never reached.
     #[arg(long)]
     check_marks: bool,
+    /// List every pair of a failpoint and a fault or mode that never occurred together.
+    #[arg(long, conflicts_with = "json")]
+    combinations: bool,
     /// Enable a mutant in every run (needs the feature `mutants`).
     #[arg(long, value_name = "ID")]
     mutant: Option<String>,
@@ -175,9 +189,8 @@ struct ShrinkArgs {
     /// The scenario of the failing run.
     #[arg(value_name = "SCENARIO.toml")]
     scenario: PathBuf,
-    /// Of the scenario's choices, always take this kind of workload, and let the seed draw the rest.
-    #[arg(long, value_name = "KIND")]
-    workload: Option<String>,
+    #[command(flatten)]
+    variation: Variation,
     /// Output file. Default: NAME-SEED.toml.
     #[arg(long, value_name = "FILE")]
     out: Option<PathBuf>,
@@ -285,8 +298,13 @@ pub fn run<P: Protocol>(
         Some(Command::Diff { traces }) => {
             diff::run([&traces[0], &traces[1]], out).map_err(Into::into).and_then(|it| Ok(it?))
         }
-        Some(Command::Explain { scenario, seed, workload }) => {
-            load_fixed(protocol, &scenario, workload.as_deref())
+        Some(Command::Explain {
+            seed: None,
+            variation: Variation { workload: Some(_), .. },
+            ..
+        }) => Err(CliError::Usage("--workload needs --seed N".into())),
+        Some(Command::Explain { scenario, seed, variation }) => {
+            load_varied(protocol, &scenario, &variation)
                 .and_then(|loaded| explain(protocol, &loaded, seed, out))
         }
         Some(Command::Schema) => {
@@ -324,7 +342,7 @@ fn run_one<P: Protocol>(
     let Some(path) = arguments.scenario else {
         return Err(CliError::Usage("no scenario given".into()));
     };
-    let loaded = load_fixed(protocol, &path, arguments.workload.as_deref())?;
+    let loaded = load_varied(protocol, &path, &arguments.variation)?;
     let outputs = [
         ("--trace", &arguments.trace),
         ("--history", &arguments.history),
@@ -413,22 +431,40 @@ fn world(scenario: &Scenario) -> String {
 
 fn load_one<P: Protocol>(protocol: &P, path: &Path) -> Result<Loaded, LoadError> {
     let (scenario, text) = load_with_text(path, &protocol.workloads())?;
-    Ok(Loaded { path: path.into(), scenario, text })
+    Ok(Loaded::new(protocol, path, scenario, text))
 }
 
-fn load_fixed<P: Protocol>(
+fn load_varied<P: Protocol>(
     protocol: &P,
     path: &Path,
-    workload: Option<&str>,
+    variation: &Variation,
 ) -> Result<Loaded, CliError> {
-    fix_workload(load_one(protocol, path)?, workload)
+    vary(protocol, load_one(protocol, path)?, variation)
 }
 
-fn fix_workload(mut loaded: Loaded, workload: Option<&str>) -> Result<Loaded, CliError> {
-    match workload.map_or(Ok(()), |kind| loaded.scenario.fix_workload(kind)) {
-        Ok(()) => Ok(loaded),
-        Err(message) => Err(RunError::Unsuitable { path: loaded.path, message }.into()),
+fn vary<P: Protocol>(
+    protocol: &P,
+    mut loaded: Loaded,
+    variation: &Variation,
+) -> Result<Loaded, CliError> {
+    let path: PathBuf = loaded.path.clone();
+    let unsuitable = |message: String| RunError::Unsuitable { path: path.clone(), message };
+    if variation.swarm || variation.strict {
+        let table: toml::Table = loaded.text.parse().unwrap_or_default();
+        let (flag, table) = match variation.swarm {
+            true => ("--swarm", swarm::around(table, &protocol.workloads())),
+            false => ("--strict", swarm::strict(table)),
+        };
+        let text: String = table.to_string();
+        let scenario = Scenario::parse(&text, &loaded.scenario.name, &protocol.workloads())
+            .map_err(|problems| unsuitable(format!("with {flag}, {}", problems[0].message)))?;
+        loaded =
+            Loaded { flags: format!(" {flag}"), ..Loaded::new(protocol, &path, scenario, text) };
     }
+    if let Some(kind) = &variation.workload {
+        loaded.scenario.fix_workload(kind).map_err(unsuitable)?;
+    }
+    Ok(loaded)
 }
 
 /// Does a sweep over the scenarios in these files.
@@ -451,7 +487,7 @@ fn run_sweep<P: Protocol>(
     if !errors.is_empty() {
         return Err(CliError::Scenarios(errors.into_iter().filter_map(Result::err).collect()));
     }
-    let fix = |loaded: Loaded| fix_workload(loaded, arguments.workload.as_deref());
+    let fix = |loaded: Loaded| vary(protocol, loaded, &arguments.variation);
     let scenarios: Vec<Loaded> =
         scenarios.into_iter().flatten().map(fix).collect::<Result<_, _>>()?;
     if let Some(id) = &arguments.mutant {
@@ -466,6 +502,7 @@ fn run_sweep<P: Protocol>(
         json: arguments.json,
         check_heals: arguments.check_heals,
         check_marks: arguments.check_marks,
+        lists_combinations: arguments.combinations,
         limit: arguments.minutes,
         junit: arguments.junit.as_deref(),
         is_on_terminal: io::stderr().is_terminal(),
@@ -480,7 +517,7 @@ fn run_shrink<P: Protocol>(
     out: &mut dyn Write,
 ) -> Result<Exit, CliError> {
     let ShrinkArgs { seed, scenario: path, .. } = arguments;
-    let loaded: Loaded = load_fixed(protocol, path, arguments.workload.as_deref())?;
+    let loaded: Loaded = load_varied(protocol, path, &arguments.variation)?;
     let mutant: Option<&str> = arguments.mutant.as_deref();
     if let Some(id) = mutant {
         find_mutant(protocol, id, &format!("shrink {seed} {} --mutant {id}", path.display()))?;
@@ -507,10 +544,9 @@ fn explain<P: Protocol>(
     let plan = loaded.plan(protocol, seed);
     let scenario: Scenario =
         seed.map_or_else(|| loaded.scenario.clone(), |seed| loaded.scenario.drawn(seed));
-    scenario
-        .check_marks(&plan, P::System::MARKS)
-        .and_then(|()| protocol.system(&plan.for_checks(&scenario), seed.unwrap_or(0), None))
-        .map_err(|message| RunError::Unsuitable { path: loaded.path.clone(), message })?;
+    let mut placed: Scenario = scenario.clone();
+    plan.regions.apply(&mut placed.network);
+    loaded.system(protocol, (&placed, &plan), (seed.unwrap_or(0), None))?;
     print(&scenario.explain(&plan), out)
 }
 

@@ -1,7 +1,7 @@
 //! The interface between a protocol and the command line.
 
 use crate::engine::System;
-use crate::scenario::{Scenario, WorkloadKind};
+use crate::scenario::{Scenario, Screen, WorkloadKind};
 
 /// A protocol that scenarios can be run on.
 pub trait Protocol: Sync {
@@ -18,6 +18,11 @@ pub trait Protocol: Sync {
 
     /// The kinds of workloads that a scenario may name, at least one, the default first.
     fn workloads(&self) -> Vec<WorkloadKind>;
+
+    /// Rejects the scenarios that cannot be judged. A seed skips the choices that would lead to one.
+    fn screen(&self) -> Screen {
+        |_| Ok(())
+    }
 
     /// The mutants that are built in.
     fn mutants(&self) -> &[Mutant] {

@@ -79,6 +79,11 @@ pub(crate) struct FullReport {
     #[serde(flatten)]
     pub(crate) report: Report,
     pub(crate) service: Service,
+    /// The failpoints that were reached during a fault, each with that fault.
+    #[serde(skip)]
+    pub(crate) combinations: Vec<(&'static str, &'static str)>,
+    #[serde(skip)]
+    pub(crate) modes: Vec<&'static str>,
 }
 
 impl FullReport {
@@ -106,14 +111,17 @@ pub(crate) struct Subject {
     pub(crate) reproduce: String,
 }
 
-/// The checks of what the store guarantees its clients. The text report always shows them, first and in this order.
-const GUARANTEES: [&str; 6] = [
+/// The checks of what the store guarantees its clients, and those that say which faults did not go as written. The text
+/// report always shows them, first and in this order.
+const GUARANTEES: [&str; 8] = [
     "linearizability",
     "strict-serializability",
     "constant-sum",
     "session-guarantees",
     "durability",
     "goals",
+    "timeline",
+    "changes",
 ];
 /// The most checks that the text report shows, unless the guarantees and the first failure need more.
 const CHECK_LINES_MAX: usize = 12;

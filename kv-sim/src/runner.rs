@@ -26,7 +26,7 @@ use crate::engine::{
 };
 use crate::protocol::Protocol;
 use crate::report::{FullReport, Report, Subject, Took};
-use crate::scenario::{Plan, Replay, Scenario};
+use crate::scenario::{Plan, Replay, Scenario, Validity};
 
 /// The variables with which a command replays the failure of a test.
 pub(crate) const SEED_VARIABLE: &str = "KV_SIM_SEED";
@@ -69,9 +69,42 @@ pub(crate) struct Loaded {
     pub(crate) scenario: Scenario,
     /// The text of the scenario, with all that it includes.
     pub(crate) text: String,
+    /// The options of the command line that have changed the text.
+    pub(crate) flags: String,
 }
 
 impl Loaded {
+    pub(crate) fn new(
+        protocol: &impl Protocol,
+        path: &Path,
+        mut scenario: Scenario,
+        text: String,
+    ) -> Self {
+        scenario.screen_choices(protocol.screen());
+        Self { path: path.into(), scenario, text, flags: String::new() }
+    }
+
+    /// The system for a drawn scenario, or why it cannot be run.
+    pub(crate) fn system<P: Protocol>(
+        &self,
+        protocol: &P,
+        (scenario, plan): (&Scenario, &Plan),
+        (seed, mutant): (u64, Option<&str>),
+    ) -> Result<P::System, RunError> {
+        let judged: Scenario = plan.for_checks(scenario);
+        let other = self.scenario.fixed_workload().filter(|kind| *kind != scenario.workload.kind);
+        other
+            .map_or(Ok(()), |kind| {
+                Err(format!("\"{kind}\" conflicts with the earlier choices of seed {seed}"))
+            })
+            .and_then(|()| scenario.check_marks(plan, P::System::MARKS))
+            .and_then(|()| {
+                if plan.validity == Validity::Control { Ok(()) } else { protocol.screen()(&judged) }
+            })
+            .and_then(|()| protocol.system(&judged, seed, mutant))
+            .map_err(|message| RunError::Unsuitable { path: self.path.clone(), message })
+    }
+
     pub(crate) fn plan(&self, protocol: &impl Protocol, seed: Option<u64>) -> Plan {
         Plan::of(&self.text, &self.scenario, &protocol.workloads(), seed)
     }
@@ -79,7 +112,7 @@ impl Loaded {
     /// The path as it is to be typed, with the option that fixes its workload.
     pub(crate) fn quoted_path(&self) -> String {
         let workload = self.scenario.fixed_workload().map(|kind| format!(" --workload {kind}"));
-        quoted(&self.path.display().to_string()) + &workload.unwrap_or_default()
+        quoted(&self.path.display().to_string()) + &workload.unwrap_or_default() + &self.flags
     }
 }
 
@@ -186,7 +219,8 @@ impl<'a> Job<'a> {
     fn broken(&self, message: String) -> Done {
         let report = Report::broken(self.subject(), message);
         let trial = Trial { checks: report.checks.clone(), ..Trial::default() };
-        Ok((FullReport { report, service: Service::default() }, trial))
+        let (service, combinations, modes) = Default::default();
+        Ok((FullReport { report, service, combinations, modes }, trial))
     }
 
     /// Does the run on a fresh thread, and watches it.
@@ -250,15 +284,8 @@ impl<'a> Job<'a> {
         let plan: Plan = self.loaded.plan(protocol, Some(self.seed));
         let mut scenario: Scenario = self.loaded.scenario.drawn(self.seed);
         plan.regions.apply(&mut scenario.network);
-        let other =
-            self.loaded.scenario.fixed_workload().filter(|kind| *kind != scenario.workload.kind);
-        let mut system = other
-            .map_or(Ok(()), |kind| {
-                Err(format!("\"{kind}\" conflicts with the earlier choices of seed {}", self.seed))
-            })
-            .and_then(|()| scenario.check_marks(&plan, P::System::MARKS))
-            .and_then(|()| protocol.system(&plan.for_checks(&scenario), self.seed, self.mutant))
-            .map_err(|message| RunError::Unsuitable { path: self.loaded.path.clone(), message })?;
+        let mut system =
+            self.loaded.system(protocol, (&scenario, &plan), (self.seed, self.mutant))?;
         self.history.into_iter().for_each(|file| system.record_history(file));
         let text = self.trace.map(create).transpose()?;
         let log = || self.trace_log.map(|log| Box::new(log.clone()) as _);
@@ -269,12 +296,12 @@ impl<'a> Job<'a> {
         let (Finished { mut outcome, system, trace_written }, observed) = engine::run_under(
             &plan.conditions,
             options,
-            &scenario.run_config(self.seed),
+            &plan.run_config(&scenario, self.seed),
             system,
             tracer,
             progress,
         );
-        let Observed { recording, service, injected, .. } = observed;
+        let Observed { recording, service, injected, combinations, .. } = observed;
         let is_exempt = |check: &&mut Check| {
             scenario.script.as_ref().is_some_and(Replay::is_shrunk)
                 && check.verdict == CheckVerdict::Invalid
@@ -282,17 +309,7 @@ impl<'a> Job<'a> {
         for check in outcome.checks.iter_mut().filter(is_exempt) {
             *check = Check::skipped(&check.name, "a shrunk run shows one case, and proves nothing");
         }
-        // In a sample, a check that has seen too little leaves its proof to the other runs.
-        let is_undecided = |check: &&mut Check| {
-            plan.conditions.is_sample
-                && check.verdict == CheckVerdict::Invalid
-                && check.name != "validity"
-        };
-        outcome
-            .checks
-            .iter_mut()
-            .filter(is_undecided)
-            .for_each(|check| check.verdict = CheckVerdict::Skipped);
+        outcome.checks.iter_mut().for_each(|check| plan.validity.excuse(check, &scenario.checks));
         outcome.checks.extend(plan.goals.judge(&service, outcome.simulated >= scenario.safety));
         if let (Some(path), Some(mut file), Some(film)) = (self.page, page, recording.film) {
             let mut checks = outcome.checks.clone();
@@ -321,7 +338,9 @@ impl<'a> Job<'a> {
             *report.faults.entry(name.into()).or_default() += count;
             trial.size.faults += count;
         }
-        Ok((FullReport { report, service: service.during(&service.whole_run()) }, trial))
+        let service: Service = service.during(&service.whole_run());
+        let modes = plan.for_checks(&scenario).modes();
+        Ok((FullReport { report, service, combinations, modes }, trial))
     }
 }
 

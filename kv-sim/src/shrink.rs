@@ -12,12 +12,13 @@ use toml::{Table, Value};
 
 use crate::Exit;
 use crate::engine::{
-    Check, CheckVerdict, Failure, Progress, RunConfig, Setup, Size, Source, Trial,
+    Check, CheckVerdict, Failure, ProcessId, Progress, RunConfig, Script, Selector, Setup, Size,
+    Source, TimelineStep, Trial,
 };
 use crate::protocol::Protocol;
 use crate::report::shortened;
 use crate::runner::{Job, Loaded, RunError, quoted};
-use crate::scenario::{self, Goals, Scenario};
+use crate::scenario::{self, Goals, Scenario, timeline};
 
 /// Checks of how much gets done, beside those of availability. They would fail for lack of work alone.
 const OF_AMOUNTS: [&str; 6] =
@@ -84,7 +85,7 @@ impl<P: Protocol> Variant<'_, P> {
         change(&mut table);
         let text: String = table.to_string();
         let scenario = Scenario::parse(&text, "shrunk", &self.protocol.workloads()).ok()?;
-        let loaded = Loaded { path: self.loaded.path.clone(), scenario, text };
+        let loaded = Loaded::new(self.protocol, &self.loaded.path, scenario, text);
         let is_other: bool = loaded.scenario != self.loaded.scenario
             || loaded.plan(self.protocol, None) != self.loaded.plan(self.protocol, None);
         is_other.then_some(Self { table, loaded, ..*self })
@@ -280,7 +281,8 @@ impl Shrink<'_> {
                 ControlFlow::Break(())
             }
         });
-        if let Err(source) = stored {
+        let best = with_timeline(&best).unwrap_or(best);
+        if let Err(source) = stored.and_then(|()| self.store(&best)) {
             return Ok(Err(RunError::Unwritable { path: self.out.into(), source }));
         }
         told?;
@@ -326,11 +328,12 @@ impl Shrink<'_> {
                 || keeps_size
                 || OF_AMOUNTS.contains(&check.name.as_str()),
             table,
-            loaded: Loaded {
-                path: loaded.path.clone(),
-                scenario: scenario.expect("the seed has drawn it"),
+            loaded: Loaded::new(
+                protocol,
+                &loaded.path,
+                scenario.expect("the seed has drawn it"),
                 text,
-            },
+            ),
         };
         let script = replay.and_then(|it| it.script.clone());
         Some(Failure {
@@ -363,8 +366,11 @@ impl Shrink<'_> {
         table.insert("description".into(), description.into());
         table.retain(|_, value| value.as_table().is_none_or(|section| !section.is_empty()));
         let check = Value::from(failure.check.name.as_str());
+        let steps: Option<Value> = table.remove(timeline::KEY);
+        let steps = steps.as_ref().and_then(Value::as_array).filter(|steps| !steps.is_empty());
+        let steps: String = steps.map(|steps| timeline::to_text(steps)).unwrap_or_default();
         let mut text: String =
-            format!("{table}\n[script]\nseed = {}\ncheck = {check}\n", failure.seed);
+            format!("{steps}{table}\n[script]\nseed = {}\ncheck = {check}\n", failure.seed);
         if let Some(script) = &failure.script {
             text += &list("faults", &script.faults);
             text.extend(script.operations.iter().map(|operations| list("operations", operations)));
@@ -376,6 +382,69 @@ impl Shrink<'_> {
         let draft = self.out.with_extension(format!("{}.part", std::process::id()));
         fs::write(&draft, text).and_then(|()| fs::rename(&draft, self.out))
     }
+}
+
+/// The same failure with its faults as timeline steps, in the most readable form that still fails.
+fn with_timeline<'a, P: Protocol>(
+    failure: &Failure<Variant<'a, P>>,
+) -> Option<Failure<Variant<'a, P>>> {
+    let (Failure { setup, seed, .. }, script) = (failure, failure.script.as_ref()?);
+    let config: RunConfig = setup.config(*seed);
+    let mut rest = Script { faults: Vec::new(), ..script.clone() };
+    let mut steps: Vec<TimelineStep> = Vec::new();
+    for fault in &script.faults {
+        match fault.to_steps() {
+            Some(more) => steps.extend(more.into_iter().filter_map(|step| fitted(step, &config))),
+            None => rest.faults.push(fault.clone()),
+        }
+    }
+    steps.sort_by_key(|step| step.starts[0]);
+    // Declared faults only keep the random streams and the clients as they were, since the script replaces them.
+    for (is_rounded, drops_faults) in [(true, true), (false, true), (true, false), (false, false)] {
+        let variant = setup.with(|table| {
+            let tables = steps.iter().map(|it| if is_rounded { rounded(it) } else { it.clone() });
+            let own = table.entry(timeline::KEY).or_insert_with(|| Vec::<Value>::new().into());
+            own.as_array_mut().into_iter().for_each(|own| {
+                own.extend(tables.clone().map(|step| Value::from(timeline::to_table(&step))));
+            });
+            let is_needed = |kind: &str| {
+                ["membership", "exchange", "wrong-clock"].contains(&kind)
+                    || rest.faults.iter().any(|fault| fault.kind.name() == kind)
+            };
+            at(table, &["faults"]).retain(|kind, _| !drops_faults || is_needed(kind));
+        });
+        let (Some(setup), source) = (variant, Source::Script(&rest)) else { continue };
+        let is_same =
+            |it: &Check| it.name == failure.check.name && it.verdict == CheckVerdict::Fail;
+        if let Some(check) = setup.run(*seed, source).checks.into_iter().find(is_same)
+            && setup.confirms(*seed, source)
+        {
+            return Some(Failure { setup, script: Some(rest), check, ..*failure });
+        }
+    }
+    None
+}
+
+/// The step without the processes that shrinking has removed; none if nothing is left of it.
+fn fitted(mut step: TimelineStep, config: &RunConfig) -> Option<TimelineStep> {
+    let exists = |process: &ProcessId| config.processes().any(|other| other == *process);
+    for selector in step.targets.iter_mut().chain(&mut step.peers) {
+        if let Selector::Fixed(processes) = selector {
+            processes.retain(exists);
+            processes.first()?;
+        }
+    }
+    step.duration = step.duration.filter(|time| step.starts[0] + time <= config.safety);
+    (step.starts[0] < config.safety).then_some(step)
+}
+
+/// The step in whole milliseconds, and with random details.
+fn rounded(step: &TimelineStep) -> TimelineStep {
+    const MILLISECOND: u64 = 1_000_000;
+    let mut step: TimelineStep = step.clone();
+    step.starts[0] -= step.starts[0] % MILLISECOND;
+    (step.duration, step.draws) = (step.duration.map(|it| it.next_multiple_of(MILLISECOND)), None);
+    step
 }
 
 fn list(key: &str, lines: &[impl ToString]) -> String {

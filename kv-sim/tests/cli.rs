@@ -206,7 +206,11 @@ fn bad_scenarios_exit_2_with_all_errors() {
 fn a_run_that_proves_nothing_exits_4() {
     let directory = tempfile::tempdir().unwrap();
     let short = directory.path().join("short.toml");
-    std::fs::write(&short, "run.safety_seconds = 2\nworkload.rate_per_client = 5\n").unwrap();
+    std::fs::write(
+        &short,
+        "run = { safety_seconds = 2, validity = 'strict' }\nworkload.rate_per_client = 5\n",
+    )
+    .unwrap();
     let short = short.display().to_string();
     let typed = kv_sim(&["--seed", "1", &short]);
     assert_eq!(typed.exit, Exit::NoVerdict, "{}", typed.out);

@@ -60,8 +60,8 @@ fn a_failure_is_shrunk_to_a_scenario_that_fails_only_with_its_bug() {
     let with_bug = kv_sim(&[&out, "--mutant", "early-answer", "--report", &page]);
     check(&with_bug, Exit::Violated, &["fail    durability", "injected    crash 1,"]);
     assert!(fs::read_to_string(&page).unwrap().contains(r#""name":"durability""#));
-    check(&kv_sim(&[&out]), Exit::Holds, &["skipped validity"]);
-    check(&kv_sim(&["explain", &out]), Exit::Holds, &["  script    ", " crash n1: "]);
+    check(&kv_sim(&[&out]), Exit::Holds, &["verdict     pass"]);
+    check(&kv_sim(&["explain", &out]), Exit::Holds, &["  script    ", "  step 1 ", ": crash "]);
 }
 
 #[test]
@@ -113,7 +113,11 @@ fn diff_shows_where_two_traces_part() {
 #[test]
 fn a_sweep_has_parts_a_time_limit_causes_and_junit() {
     let folder = TempDir::new().unwrap();
-    let short: String = file(&folder, "s.toml", "name = \"<a & \\u0001>\"\nrun.safety_seconds = 1");
+    let short: String = file(
+        &folder,
+        "s.toml",
+        "name = \"<a & \\u0001>\"\nrun.safety_seconds = 1\nrun.validity = 'strict'",
+    );
     let seeds = |more: &[&str]| -> Vec<u64> {
         let typed: Typed = kv_sim(&[&["sweep", "--json", &short], more].concat());
         typed.out.lines().map(|line| json(line)["seed"].as_u64().unwrap()).collect()

@@ -124,7 +124,7 @@ fn history_of(kind: &str, name: &str) -> String {
     );
     std::fs::write(&scenario, text).unwrap();
     let output = kv_sim(&["--seed", "1", "--history"]).args([&file, &scenario]).output().unwrap();
-    assert_eq!(output.status.code(), Some(4), "only too short: {output:?}");
+    assert_eq!(output.status.code(), Some(0), "{output:?}");
     std::fs::read_to_string(file).unwrap()
 }
 

@@ -37,7 +37,11 @@ fn a_server_crashes_at_the_mark_and_the_short_run_is_valid() {
 #[test]
 fn a_short_run_is_invalid_unless_it_is_struck_at_a_mark_that_it_names() {
     for (faults, expected, told) in [
-        ("faults.triggered = {}", 4, "a safety phase of 5 s is below 60 s"),
+        (
+            "faults.triggered = {}\nrun.validity = 'strict'",
+            4,
+            "a safety phase of 5 s is below 60 s",
+        ),
         (
             r#"faults.triggered.marks = ["quarantined"]"#,
             4,

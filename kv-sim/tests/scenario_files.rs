@@ -31,8 +31,9 @@ fn every_scenario_loads_and_can_be_valid() {
             |fault: &FaultSpec| matches!(fault, FaultSpec::Triggered(it) if !it.marks.is_empty());
         let is_shrunk: bool = scenario.script.as_ref().is_some_and(|script| script.check.is_some());
         assert!(!is_shrunk, "{} would escape the rule of validity", path.display());
-        let is_sample: bool =
-            std::fs::read_to_string(&path).unwrap().contains("validity = \"sample\"");
+        // CI applies the strict rules to all others.
+        let is_sample: bool = path.parent().is_some_and(|it| it.ends_with("regression"))
+            || std::fs::read_to_string(&path).unwrap().contains("validity = \"sample\"");
         assert!(
             scenario.safety >= SAFETY_MIN || scenario.faults.iter().any(is_aimed) || is_sample,
             "{} would always be invalid",

@@ -98,7 +98,7 @@ fn shrinking_keeps_only_the_step_that_breaks_the_goal() {
 #[test]
 fn a_handwritten_script_must_be_valid_and_its_slow_sync_ends_with_the_healing() {
     let report: Value = report(&format!(
-        "{PACED}faults.slow-disk = {{}}\nscript.faults = ['11 slow-disk: slow n2 40']"
+        "{PACED}run.validity = 'strict'\nfaults.slow-disk = {{}}\nscript.faults = ['11 slow-disk: slow n2 40']"
     ));
     let verdicts = ["convergence", "durability", "validity"].map(|name| check(&report, name)[0]);
     assert_eq!(verdicts, ["pass", "pass", "invalid"], "{report}");
@@ -117,7 +117,7 @@ fn settings_that_cannot_take_effect_are_errors() {
             step("target = 'n9', fault = 'crash'"),
             ":6:43: `timeline.target` has \"n9\", but must be",
         ),
-        (step("target = 'clients', fault = 'crash'"), "this fault needs a node"),
+        (step("target = 'clients', fault = 'disk-full'"), "this fault needs a node"),
         (step("target = 'n1', fault = 'delay'"), "`timeline.delay_ms` is missing"),
         (step("target = 'c1', peers = 'c2', fault = 'partition'"), "selects no link"),
         (
@@ -153,4 +153,77 @@ fn settings_that_cannot_take_effect_are_errors() {
     }
     let shrunk: String = script("1 partition: cut n1-n9") + "\nscript.check = 'panic'";
     assert_eq!(kv_sim(&["explain"], &shrunk).0, Exit::Holds);
+}
+
+#[test]
+fn each_fault_of_a_timeline_is_injected_and_survived() {
+    let lasting = [
+        ("failed-sync", "failed-sync", "target = 'leader'"),
+        ("wipe", "membership", "target = 'n2'"),
+        ("pause", "pause", "target = 'c1'"),
+        ("crash", "crash", "target = 'clients'"),
+        ("crash", "crash", "target = 'reached', at_failpoint = 'bound-proposed'"),
+        ("wrong-clock", "wrong-clock", "target = 'leader', ahead_seconds = -3600"),
+        ("clock-drift", "clock-drift", "target = 'n1', drift = 0.3"),
+        ("clock-freeze", "clock-freeze", "target = 'leader'"),
+    ];
+    for (fault, kind, rest) in lasting {
+        let step = format!("start_seconds = 4, duration_seconds = 2, fault = '{fault}', {rest}");
+        let report: Value = report(&format!("{PACED}timeline = [{{ {step} }}]"));
+        assert_eq!(report["verdict"], "pass", "{step}: {report}");
+        assert!(report["faults"][kind].as_u64() > Some(0), "{step}: {report}");
+    }
+}
+
+#[test]
+fn an_operator_follows_the_timeline() {
+    let report: Value = report(&format!(
+        "{PACED}timeline = [{{ start_seconds = 3, fault = 'replace-node', target = 'n1' }}]"
+    ));
+    assert_eq!(report["verdict"], "pass", "{report}");
+    assert!(check(&report, "changes")[1].contains("replace 1"), "{report}");
+}
+
+#[test]
+fn a_short_run_is_invalid_only_under_the_strict_rules() {
+    assert_eq!(kv_sim(&["--seed", "1"], PACED).0, Exit::Holds);
+    assert_eq!(kv_sim(&["--seed", "1", "--strict"], PACED).0, Exit::NoVerdict);
+}
+
+#[test]
+fn a_combination_that_cannot_be_judged_is_rejected_with_its_reason() {
+    let (exit, printed) =
+        kv_sim(&["--seed", "1"], "workload.kind = 'tokens'\nfaults.clock-jump = {}");
+    assert!(exit == Exit::Usage && printed.contains("needs clocks that agree"), "{printed}");
+    for (step, reason) in [
+        ("fault = 'wipe', target = 'followers'", "several disks"),
+        ("fault = 'bit-rot', target = ['n1', 'leader']", "corrupt a majority"),
+    ] {
+        let (exit, printed) =
+            kv_sim(&["explain"], &format!("timeline = [{{ start_seconds = 5, {step} }}]"));
+        assert!(exit == Exit::Usage && printed.contains(reason), "{printed}");
+    }
+    let (exit, printed) = kv_sim(&["explain"], "run.nonsense = 1");
+    assert!(exit == Exit::Usage && printed.contains("safety_seconds"), "{printed}");
+}
+
+#[test]
+fn a_swarm_keeps_the_workload_and_draws_the_rest() {
+    let text: String = format!("workload.kind = 'bank'\n{PACED}[goals]\nthroughput_min = 1000");
+    let explain = |seed: &str| kv_sim(&["explain", "--swarm", "--seed", seed], &text).1;
+    let [one, other] = ["1", "2"].map(explain);
+    for drawn in [&one, &other] {
+        assert!(drawn.contains("\"bank\"") && drawn.contains("triggered"), "{drawn}");
+        assert!(!drawn.contains("throughput"), "{drawn}");
+    }
+    assert_ne!(one, other);
+}
+
+#[test]
+fn a_step_that_had_to_wait_is_reported() {
+    let report: Value = report(&format!(
+        "{PACED}timeline = [{{ start_seconds = 3, duration_seconds = 4, fault = 'crash', target = 'n2' }},
+         {{ start_seconds = 5, duration_seconds = 1, fault = 'pause', target = 'n2' }}]"
+    ));
+    assert!(check(&report, "timeline")[1].contains("step 2 by 2.0"), "{report}");
 }

@@ -22,6 +22,8 @@ pub struct Health {
     /// True if messages travel over connections, which need time to recover from a fault.
     pub has_connections: bool,
     pub(crate) servers: Vec<Fitness>,
+    /// For each client, the worst of its process and its links.
+    pub clients: Vec<Fitness>,
     /// By sender, then by receiver.
     pub(crate) links: Vec<Fitness>,
 }

@@ -57,6 +57,7 @@ mod panic;
 mod parallel;
 mod picture;
 mod process;
+mod readable;
 mod rng;
 mod run;
 mod script;
@@ -68,7 +69,7 @@ mod trace;
 
 pub use check::{Check, CheckVerdict};
 pub use clock::ClockProfile;
-pub use conditions::{Conditions, Selector, TimelineFault, TimelineStep};
+pub use conditions::{Conditions, Operation, Selector, TimelineFault, TimelineStep};
 pub use config::{ACKNOWLEDGED_MIN, Probes, RunConfig, SAFETY_MIN};
 pub use connection::Patience;
 pub use determinism::{TraceLog, check_determinism};
@@ -87,6 +88,8 @@ pub use panic::catch;
 pub use parallel::in_order;
 pub use picture::{CallKind, Caption, Film, Part};
 pub use process::ProcessId;
+#[doc(hidden)]
+pub use readable::readable;
 pub use rng::{Draw, Latency, LinkRng, MILLION, Rng, fork_seed};
 pub use run::{Finished, Observed, Options, Outcome, Recording, run, run_on, run_under, run_with};
 pub use script::{Script, ScriptedFault, ScriptedOperation, Source};

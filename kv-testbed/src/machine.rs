@@ -203,12 +203,18 @@ impl<N> Outbox<N> {
     /// [true time](Outbox::true_time) at which it began. A success that took no time never left the client, so it says
     /// nothing about the servers and is ignored.
     pub fn measure_operation(&mut self, start: u64, completion: Completion) {
+        self.measure(start, completion, false);
+    }
+
+    /// The same for an operation that may be a write. Writes have a stall of their own, since reads can hide it.
+    pub fn measure(&mut self, start: u64, completion: Completion, is_write: bool) {
         if start < self.now || completion != Completion::Ok {
             self.samples.push(Sample {
                 client: self.process,
                 start: start.min(self.now),
                 end: self.now,
                 completion,
+                is_write,
             });
         }
     }

@@ -157,6 +157,9 @@ struct Link {
     delay_max: u64,
     /// Messages in a million that timeline steps drop.
     loss_rate: u32,
+    /// The rate and the delay of the copies and the late messages that a timeline causes.
+    duplication: (u32, u64),
+    reordering: (u32, u64),
     latency: Latency,
     connection: Connection,
 }
@@ -192,6 +195,8 @@ pub(crate) struct Network {
     pub(crate) duplication: MessageFault,
     pub(crate) reordering: MessageFault,
     pub(crate) hits: Hits,
+    /// The single messages that a timeline hits.
+    timed_hits: Hits,
 }
 
 impl Network {
@@ -211,6 +216,7 @@ impl Network {
             duplication: MessageFault::default(),
             reordering: MessageFault::default(),
             hits: Hits::Drawn,
+            timed_hits: Hits::Drawn,
         };
         for (from, to) in network.pairs() {
             let stream = u64::from(from.code()) << 32 | u64::from(to.code());
@@ -225,6 +231,8 @@ impl Network {
                 delay: 0,
                 delay_max: 0,
                 loss_rate: 0,
+                duplication: (0, 0),
+                reordering: (0, 0),
                 latency: profile.latency,
             });
         }
@@ -285,16 +293,20 @@ impl Network {
         } else if link.cut_count > 0 {
             return Fate::Lost;
         }
-        let is_dropped: bool = link.loss_rate > 0 && link.rng.chance(link.loss_rate);
-        let mut strikes = |kind: FaultKind, fault: &mut MessageFault| {
+        let mut strikes = |kind: FaultKind, fault: &mut MessageFault, (rate, delay): (u32, u64)| {
+            let mut timed: Option<u64> = (rate > 0 && link.rng.chance(rate)).then_some(delay);
+            if matches!(self.timed_hits, Hits::Scripted(_)) {
+                let hit = self.timed_hits.decide(now, kind, (from, to), None);
+                timed = timed.or(hit);
+            }
             if fault.rate == 0 {
-                return None;
+                return timed;
             }
             let drawn: Option<u64> =
                 link.rng.chance(fault.rate).then(|| link.rng.between(1, fault.delay_max.max(1)));
-            self.hits.decide(now, kind, (from, to), drawn).inspect(|_| fault.count += 1)
+            self.hits.decide(now, kind, (from, to), drawn).inspect(|_| fault.count += 1).or(timed)
         };
-        let is_lost = strikes(FaultKind::Loss, &mut self.loss).is_some() || is_dropped;
+        let is_lost = strikes(FaultKind::Loss, &mut self.loss, (link.loss_rate, 0)).is_some();
         if self.has_connections {
             let held_up = if is_lost { RETRY_MIN } else { 0 };
             return Fate::Arrives { at: link.in_order(now + latency + held_up), copy: None };
@@ -302,8 +314,8 @@ impl Network {
         if is_lost {
             return Fate::Lost;
         }
-        let overtaken = strikes(FaultKind::Reorder, &mut self.reordering);
-        let copy = strikes(FaultKind::Duplicate, &mut self.duplication);
+        let overtaken = strikes(FaultKind::Reorder, &mut self.reordering, link.reordering);
+        let copy = strikes(FaultKind::Duplicate, &mut self.duplication, link.duplication);
         let at = match overtaken {
             Some(delay) => now + latency + delay,
             None => link.in_order(now + latency),
@@ -320,7 +332,7 @@ impl Network {
     /// Returns true if a fault delays the messages of this link in particular, or drops some of them.
     pub(crate) fn is_impaired(&self, from: ProcessId, to: ProcessId) -> bool {
         let link: Option<&Link> = self.link_index(from, to).map(|index| &self.links[index]);
-        link.is_some_and(|link| link.delay > 0 || link.loss_rate > 0)
+        link.is_some_and(|link| link.delay > 0 || link.loss_rate > 0 || link.reordering.0 > 0)
     }
 
     /// Keeps a message that cannot arrive now. Returns when to look at the link, if that is news.
@@ -398,15 +410,28 @@ impl Network {
         self.for_each(links, |link| link.delay = link.delay.saturating_sub(extra));
     }
 
-    /// Adds or removes a loss rate.
-    pub(crate) fn set_lossy(&mut self, links: &[(ProcessId, ProcessId)], rate: u32, begins: bool) {
-        self.for_each(links, |link| {
-            link.loss_rate = if begins {
-                link.loss_rate.saturating_add(rate)
-            } else {
-                link.loss_rate.saturating_sub(rate)
-            };
+    /// Begins or ends the loss, duplication or reordering of messages at a rate. Overlapping rates add up.
+    pub(crate) fn impair(
+        &mut self,
+        links: &[(ProcessId, ProcessId)],
+        (kind, rate, delay): (FaultKind, u32, u64),
+        begins: bool,
+    ) {
+        let changed =
+            |it: u32| if begins { it.saturating_add(rate) } else { it.saturating_sub(rate) };
+        self.for_each(links, |link| match kind {
+            FaultKind::Duplicate => link.duplication = (changed(link.duplication.0), delay),
+            FaultKind::Reorder => link.reordering = (changed(link.reordering.0), delay),
+            _ => link.loss_rate = changed(link.loss_rate),
         });
+    }
+
+    /// Hits a message that is yet to be sent.
+    pub(crate) fn hit_once(&mut self, hit: Hit) {
+        match &mut self.timed_hits {
+            Hits::Scripted(waiting) => waiting.push(hit),
+            hits => *hits = Hits::Scripted(vec![hit]),
+        }
     }
 
     /// When the last message that is in order on a link arrives.
@@ -439,8 +464,9 @@ impl Network {
         for link in &mut self.links {
             link.cut_count = 0;
             link.delay = 0;
-            link.loss_rate = 0;
+            (link.loss_rate, link.duplication.0, link.reordering.0) = (0, 0, 0);
         }
+        self.timed_hits = Hits::Drawn;
         for fault in [&mut self.loss, &mut self.duplication, &mut self.reordering] {
             fault.rate = 0;
         }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::sync::atomic::AtomicU64;
 
-use super::check::Check;
+use super::check::{Check, CheckVerdict};
 use super::conditions::Conditions;
 use super::config::{ACKNOWLEDGED_MIN, RunConfig, SAFETY_MIN};
 use super::driver::Driver;
@@ -48,6 +48,8 @@ pub struct Observed {
     pub service: ServiceLog,
     /// How often the timeline injected each fault, by name.
     pub injected: BTreeMap<&'static str, u64>,
+    /// The marks that were reached while a fault was in progress, each with the name of that fault.
+    pub combinations: Vec<(&'static str, &'static str)>,
 }
 
 /// Result of a run.
@@ -146,7 +148,15 @@ pub fn run_under<S: System>(
         }
         false => block_on(&*host, simulation),
     };
-    let checks = judge(config, source, &mut driver);
+    let mut checks = judge(config, source, &mut driver);
+    // The message of a panic is for the author of the code.
+    for check in checks
+        .iter_mut()
+        .filter(|check| check.verdict == CheckVerdict::Fail && check.name != "panic")
+    {
+        let legend = driver.system.as_ref().map(|system| system.legend(&check.detail));
+        check.detail = crate::readable::readable(&check.detail) + &legend.unwrap_or_default();
+    }
     let service =
         ServiceLog::new(std::mem::take(&mut driver.outbox.samples), driver.now.min(config.safety));
     if let Some(film) = &mut driver.outbox.tracer.film {
@@ -171,7 +181,9 @@ pub fn run_under<S: System>(
         checks,
         trace_hash: driver.outbox.tracer.hash(),
     };
-    let observed = Observed { recording, service, injected: std::mem::take(&mut driver.injected) };
+    let combinations = driver.combinations.iter().map(|&(mark, it)| (S::MARKS[mark], it)).collect();
+    let injected = std::mem::take(&mut driver.injected);
+    let observed = Observed { recording, service, injected, combinations };
     (Finished { outcome, system, trace_written: driver.outbox.tracer.close() }, observed)
 }
 
@@ -222,6 +234,16 @@ fn judge<S: System>(
             driver.violation.get_or_insert(Violation { check: "panic", detail: panic });
         }
     }
+    let late = (1..).zip(&driver.lateness).filter(|(_, time)| **time > 0);
+    let late = Vec::from_iter(
+        late.map(|(step, time)| format!("step {step} by {:.2} s", *time as f64 / 1e9)),
+    );
+    if !late.is_empty() {
+        checks.push(Check::pass(
+            "timeline",
+            format!("delayed until they could fire: {}", late.join(", ")),
+        ));
+    }
     let operations = system.operations();
     driver.system = Some(system);
     match &driver.violation {
@@ -242,7 +264,7 @@ fn judge<S: System>(
             source,
             operations,
             &fault_counts(driver),
-            &driver.unfired,
+            (driver.conditions, &driver.unfired),
         )),
     }
     checks
@@ -262,20 +284,24 @@ fn validity(
     source: Source<'_>,
     operations: Operations,
     faults: &BTreeMap<FaultKind, u64>,
-    unfired: &[u64],
+    (conditions, unfired): (&Conditions, &[u64]),
 ) -> Check {
     let mut reasons = Vec::new();
     // Some things happen once in a run, and many short runs try them more often than a long one.
     let is_aimed =
         |fault: &FaultSpec| matches!(fault, FaultSpec::Triggered(it) if !it.marks.is_empty());
     let is_short: bool = config.safety < SAFETY_MIN && config.faults.iter().any(is_aimed);
-    if config.safety < SAFETY_MIN && !is_short {
+    let is_strict: bool = !conditions.allows_short_runs;
+    if operations.ok == 0 && !is_strict {
+        reasons.push("no operation succeeded: raise `run.safety_seconds`".into());
+    }
+    if config.safety < SAFETY_MIN && !is_short && is_strict {
         let (seconds, least) = (config.safety / 1_000_000_000, SAFETY_MIN / 1_000_000_000);
         reasons.push(format!(
             "a safety phase of {seconds} s is below {least} s: raise `run.safety_seconds`"
         ));
     }
-    if operations.ok < ACKNOWLEDGED_MIN && !is_short {
+    if operations.ok < ACKNOWLEDGED_MIN && !is_short && is_strict {
         reasons.push(format!(
             "{} acknowledged operations are fewer than {ACKNOWLEDGED_MIN}: raise \
              `workload.clients`, `workload.rate_per_client` or `run.safety_seconds`, or \
@@ -288,19 +314,25 @@ fn validity(
         format!("{kind} is declared but was never injected: {}", how_to_provoke(*kind))
     }));
     for (index, _) in unfired.iter().enumerate().filter(|(_, count)| **count > 0) {
-        reasons.push(format!(
-            "timeline step {} found no target: change its time or its target",
-            index + 1
-        ));
+        let problem: String = match &conditions.timeline[index].failpoint {
+            Some(name) => format!(
+                "did not fire at the failpoint {name}: start it earlier, or name one that its target reaches"
+            ),
+            None => "found no target that it can hit: change its time or its target".into(),
+        };
+        reasons.push(format!("timeline step {} {problem}", index + 1));
     }
     // A script chooses its own victims.
-    if !matches!(source, Source::Script(_))
+    if is_strict
+        && !matches!(source, Source::Script(_))
         && faults.contains_key(&FaultKind::Crash)
         && !faults.contains_key(&FaultKind::LeaderCrash)
     {
         reasons.push("no leader crashed: set `faults.crash.target` to \"leader\"".into());
     }
-    if reasons.is_empty() && is_short {
+    if reasons.is_empty() && !is_strict {
+        Check::pass("validity", "operations succeeded, and every declared fault was injected")
+    } else if reasons.is_empty() && is_short {
         Check::pass("validity", "short run, with a fault injected at one of its failpoints")
     } else if reasons.is_empty() {
         Check::pass("validity", "long enough, enough operations, every declared fault injected")
@@ -311,16 +343,12 @@ fn validity(
 
 /// A short run leaves it to the other runs of its sweep to inject the faults that it had no time for.
 fn validity_of_sample(operations: Operations, has_fault: bool) -> Check {
-    /// Faults that outlast the timeouts can take up most of a short run.
-    const ACKNOWLEDGED_MIN: u64 = 10;
-    if operations.ok < ACKNOWLEDGED_MIN {
-        let count: u64 = operations.ok;
-        let reason = format!("{count} acknowledged operations are fewer than {ACKNOWLEDGED_MIN}");
-        Check::invalid("validity", reason + ": raise `run.safety_seconds`")
+    if operations.ok == 0 {
+        Check::invalid("validity", "no operation succeeded: raise `run.safety_seconds`")
     } else if !has_fault {
         Check::invalid("validity", "no fault was injected: raise `run.safety_seconds`")
     } else {
-        Check::pass("validity", "a short sample, with enough operations and faults")
+        Check::pass("validity", "a short sample, with operations and faults")
     }
 }
 

@@ -33,6 +33,7 @@ pub(crate) struct Sample {
     pub(crate) start: u64,
     pub(crate) end: u64,
     pub(crate) completion: Completion,
+    pub(crate) is_write: bool,
 }
 
 /// The operations that clients started in the safety phase.
@@ -41,8 +42,10 @@ pub struct ServiceLog {
     /// In order of completion.
     samples: Vec<Sample>,
     /// For each operation, when its client began and ceased to wait; sorted by the former.
-    waits: Vec<(u64, u64)>,
+    waits: Vec<(u64, u64, ProcessId)>,
     end: u64,
+    /// The same for the writes alone, if there are other operations too.
+    writes: Option<Box<Self>>,
 }
 
 /// The quality of service during a period.
@@ -67,27 +70,33 @@ pub struct Service {
     pub failed: u64,
     /// Operations that ended with an unknown outcome.
     pub unknown: u64,
+    /// Like the stall, but only a successful write ends it.
+    pub write_stall_ms: f64,
+    /// The client that has waited for `latency_max_ms`, counted from 1.
+    pub slowest_client: Option<u16>,
 }
 
 impl ServiceLog {
     /// `samples` are in order of completion, and the safety phase ended at `end`.
     pub(crate) fn new(mut samples: Vec<Sample>, end: u64) -> Self {
         samples.retain(|sample| sample.start < end);
-        let mut waits: Vec<(u64, u64)> = Vec::with_capacity(samples.len());
+        let mut waits: Vec<(u64, u64, ProcessId)> = Vec::with_capacity(samples.len());
         let mut unserved: BTreeMap<ProcessId, VecDeque<&Sample>> = BTreeMap::new();
         for sample in &samples {
             let errors: &mut VecDeque<&Sample> = unserved.entry(sample.client).or_default();
             if sample.completion == Completion::Ok {
                 let retried: usize = errors.partition_point(|error| error.end <= sample.start);
-                waits.extend(errors.drain(..retried).map(|error| (error.start, sample.end)));
-                waits.push((sample.start, sample.end));
+                waits.extend(errors.drain(..retried).map(|it| (it.start, sample.end, it.client)));
+                waits.push((sample.start, sample.end, sample.client));
             } else {
                 errors.push_back(sample);
             }
         }
-        waits.extend(unserved.values().flatten().map(|error| (error.start, error.end.max(end))));
+        waits.extend(unserved.values().flatten().map(|it| (it.start, it.end.max(end), it.client)));
         waits.sort_unstable();
-        Self { samples, waits, end }
+        let writes: Vec<Sample> = samples.iter().copied().filter(|it| it.is_write).collect();
+        let writes = (writes.len() < samples.len()).then(|| Self::new(writes, end).into());
+        Self { samples, waits, end, writes }
     }
 
     /// The safety phase without the startup, whose first election would otherwise be the longest stall of most runs.
@@ -114,14 +123,19 @@ impl ServiceLog {
             }
         }
         let waits =
-            self.waits.iter().filter(|(from, to)| *from < period.end && *to >= period.start);
-        let mut latencies: Vec<u64> = waits.clone().map(|(from, to)| to - from).collect();
+            self.waits.iter().filter(|(from, to, _)| *from < period.end && *to >= period.start);
+        let mut latencies: Vec<u64> = waits.clone().map(|(from, to, _)| to - from).collect();
+        let slowest_client = match waits.clone().max_by_key(|(from, to, _)| to - from) {
+            Some((.., ProcessId::Client(index))) => Some(index + 1),
+            _ => None,
+        };
+        let of_writes: f64 = self.writes.as_ref().map_or(0.0, |it| it.during(period).stall_ms);
         latencies.sort_unstable();
         let percentile = |percent: usize| {
             let rank: usize = (latencies.len() * percent).div_ceil(100);
             Some(latencies[rank.checked_sub(1)?] as f64 / 1e6)
         };
-        let clipped = waits.map(|&(from, to)| (from.max(period.start), to.min(period.end)));
+        let clipped = waits.map(|&(from, to, _)| (from.max(period.start), to.min(period.end)));
         let (stall, stall_at) = longest_stall(clipped, &successes);
         Service {
             throughput: successes.len() as f64 * 1e9
@@ -132,6 +146,8 @@ impl ServiceLog {
             stall_ms: stall as f64 / 1e6,
             stall_at_seconds: stall_at as f64 / 1e9,
             ok: successes.len() as u64,
+            write_stall_ms: of_writes.max(stall as f64 / 1e6),
+            slowest_client,
             ..service
         }
     }
@@ -174,7 +190,12 @@ impl fmt::Display for Service {
             f,
             "{:.1} operations/s, p50 {p50:.1} ms, p99 {p99:.1} ms, longest stall {:.0} ms (at {:.1} s)",
             self.throughput, self.stall_ms, self.stall_at_seconds
-        )
+        )?;
+        write!(f, ", of writes {:.0} ms", self.write_stall_ms)?;
+        match self.latency_max_ms.zip(self.slowest_client) {
+            Some((wait, client)) => write!(f, ", of one client {wait:.0} ms (c{client})"),
+            None => Ok(()),
+        }
     }
 }
 
@@ -192,6 +213,7 @@ mod tests {
             start: start * MS,
             end: end * MS,
             completion,
+            is_write: client == 2,
         });
         ServiceLog::new(samples.collect(), 1_000 * MS).during(&(period.start * MS..period.end * MS))
     }
@@ -216,6 +238,15 @@ mod tests {
         );
         let window = measure(&operations, 400..500);
         assert_eq!((window.failed, window.p99_ms, window.stall_ms), (0, Some(500.0), 100.0));
+    }
+
+    #[test]
+    fn reads_hide_neither_stalled_writes_nor_a_stalled_client() {
+        let reads = (0..9).map(|step| (0, step * 100, step * 100 + 100, Ok));
+        let operations: Vec<_> = reads.chain([(2, 100, 900, Ok), (1, 50, 950, Ok)]).collect();
+        let service = measure(&operations, 0..1_000);
+        assert_eq!((service.stall_ms, service.write_stall_ms), (100.0, 800.0));
+        assert_eq!((service.latency_max_ms, service.slowest_client), (Some(900.0), Some(2)));
     }
 
     #[test]

@@ -14,6 +14,7 @@ use std::sync::MutexGuard;
 use std::time::Duration;
 
 use super::check::Check;
+use super::conditions::{Conditions, Operation};
 use super::connection::Patience;
 use super::fault::{FaultEvent, FaultKind};
 use super::health::Health;
@@ -42,17 +43,47 @@ pub trait System: Send + Sized + 'static {
     /// A client.
     type Client: Machine<Note = Self::Note>;
 
-    /// Names of the *marks*, at most 64: points in the protocol at which a fault can strike, and which sweeps count.
+    /// Names of the *marks*, or failpoints: points in the protocol at which a fault can strike, and which sweeps count.
     const MARKS: &'static [&'static str] = &[];
 
     /// How many of the first marks a [`Triggered`](crate::Triggered) fault chooses from if it names none. The choice
     /// draws a random number for each, so a system that adds marks keeps its recorded seeds by fixing this number.
     const DEFAULT_MARK_COUNT: usize = Self::MARKS.len();
 
-    /// The marks that were reached since the last call, a bit for each. Called after each step.
+    /// The marks that were reached since the last call, a bit for each of the first 64.
     fn take_marks(&mut self) -> u64 {
         0
     }
+
+    /// The same for any number of marks: adds their numbers in ascending order. Called after each step.
+    fn take_reached(&mut self, reached: &mut Vec<usize>) {
+        let marks: u64 = self.take_marks();
+        reached.extend((0..64 - marks.leading_zeros() as usize).filter(|it| marks >> it & 1 == 1));
+    }
+
+    /// Called once before anything else, for checks that depend on the capacity limits or the timeline.
+    fn prepare(&mut self, _conditions: &Conditions) {}
+
+    /// The time that this run gets to converge in addition to [`RunConfig::liveness`](crate::RunConfig::liveness).
+    fn convergence_allowance(&self) -> u64 {
+        0
+    }
+
+    /// Has an operator begin something, for a step of the timeline. Returns false if that is not possible now.
+    fn operate(&mut self, _operation: Operation, _server: ProcessId) -> bool {
+        false
+    }
+
+    /// Returns true if the system promises to survive the loss of this server's disk now.
+    fn may_wipe(&self, _server: ProcessId) -> bool {
+        false
+    }
+
+    /// Empties the disk of a server that is down.
+    fn wipe(&mut self, _server: ProcessId) {}
+
+    /// Sets the nanoseconds by which a server's wall clock is ahead.
+    fn set_wall_clock_error(&mut self, _server: ProcessId, _error: i64) {}
 
     /// If clients run [tasks](crate::tasks): the time since 1970 that their wall clock shows at the start, in 2023 or
     /// later. Such a run is slower, because the engine lets madsim work between any two events.
@@ -193,6 +224,16 @@ pub trait System: Send + Sized + 'static {
 
     /// Counts of the clients' operations so far, by result.
     fn operations(&self) -> Operations;
+
+    /// Returns true if a server must be restarted when the faults end, for example to complete an upgrade.
+    fn must_restart(&self, _server: ProcessId) -> bool {
+        false
+    }
+
+    /// Text to append to the message of a failed check, which explains names in it.
+    fn legend(&self, _message: &str) -> String {
+        String::new()
+    }
 
     /// Measurements beside the verdicts. Asked for once, after the last step.
     fn measures(&self) -> Measures {

@@ -232,10 +232,10 @@ fn long_syncs_and_delays_do_not_outlast_the_healing() {
 
 #[test]
 fn a_step_that_finds_no_target_makes_the_run_invalid() {
-    let crash = |start: u64| {
-        TimelineStep::new(start * MS, TimelineFault::Crash, vec![Selector::Fixed(vec![N1])])
-    };
-    let (_, outcome, observed) = run(None, &[crash(100), crash(200)]);
+    let step =
+        |start: u64, fault| TimelineStep::new(start * MS, fault, vec![Selector::Fixed(vec![N1])]);
+    let (_, outcome, observed) =
+        run(None, &[step(100, TimelineFault::Crash), step(200, TimelineFault::Pause)]);
     let validity: &str = &outcome.checks.last().unwrap().detail;
     assert!(
         validity.contains("step 2 found no target") && !validity.contains("step 1"),

@@ -1,39 +1,42 @@
 //! The [marks] that the store has reached in the run of this thread.
 
-use std::cell::Cell;
+use std::cell::RefCell;
 
 use kv_core::marks::{self, Mark, NAMES};
 
 use crate::engine::{Check, Step, Violation};
 
-const _: () = assert!(NAMES.len() <= u64::BITS as usize, "each mark has a bit");
-
 /// Nanoseconds in which a new cluster elects its leaders, and raises itself.
 pub(super) const FORMING: u64 = 10_000_000_000;
 
 thread_local! {
-    static REACHED: Cell<u64> = const { Cell::new(0) };
+    static REACHED: RefCell<Vec<usize>> = const { RefCell::new(Vec::new()) };
     /// The same for the monitor: one step of a server can contain several steps of its node.
-    static SINCE_LAST_STEP: Cell<u64> = const { Cell::new(0) };
+    static SINCE_LAST_STEP: RefCell<Vec<usize>> = const { RefCell::new(Vec::new()) };
 }
 
 /// Begins to note marks.
 pub(super) fn listen() {
     const NOTE: fn(Mark) = |mark| {
-        REACHED.set(REACHED.get() | 1 << mark as u8);
-        SINCE_LAST_STEP.set(SINCE_LAST_STEP.get() | 1 << mark as u8);
+        for list in [&REACHED, &SINCE_LAST_STEP] {
+            list.with_borrow_mut(|marks| {
+                if let Err(position) = marks.binary_search(&(mark as usize)) {
+                    marks.insert(position, mark as usize);
+                }
+            });
+        }
     };
     marks::listen(&NOTE);
-    take();
+    REACHED.take();
 }
 
-/// The marks since the last call, a bit for each.
-pub(super) fn take() -> u64 {
-    REACHED.take()
+/// Moves the numbers of the marks since the last call into `reached`, in ascending order.
+pub(super) fn take(reached: &mut Vec<usize>) {
+    REACHED.with_borrow_mut(|marks| reached.append(marks));
 }
 
 /// The marks since the last step of any node that has a monitor.
-pub(super) fn take_since_last_step() -> u64 {
+pub(super) fn take_since_last_step() -> Vec<usize> {
     SINCE_LAST_STEP.take()
 }
 
@@ -43,35 +46,33 @@ pub(super) fn take_since_last_step() -> u64 {
 /// right. So a run without faults names the marks of these safety nets, and must not need them.
 #[derive(Debug)]
 pub(super) struct SafetyNets {
-    /// A bit for each.
-    marks: u64,
+    marks: Vec<usize>,
 }
 
 impl SafetyNets {
     const CHECK: &str = "safety-nets";
 
     pub(super) fn new(never: &[String]) -> Result<Self, String> {
-        let add = |marks: u64, name: &String| match NAMES.iter().position(|known| known == name) {
-            Some(number) => Ok(marks | 1 << number),
-            None => {
-                Err(format!("`run.never` has \"{name}\", which is not one of {}", NAMES.join(", ")))
-            }
+        let number = |name: &String| {
+            NAMES.iter().position(|known| known == name).ok_or_else(|| {
+                format!("`run.never` has \"{name}\", which is not one of {}", NAMES.join(", "))
+            })
         };
-        Ok(Self { marks: never.iter().try_fold(0, add)? })
+        Ok(Self { marks: never.iter().map(number).collect::<Result<_, _>>()? })
     }
 
     /// Checks the marks of a step, before they are taken.
     pub(super) fn on_step(&self, Step { process, now }: Step) -> Result<(), Violation> {
-        let reached: u64 = REACHED.get() & self.marks;
-        if reached == 0 || now < FORMING {
+        let is_reached = |mark: &&usize| REACHED.with_borrow(|reached| reached.contains(mark));
+        let Some(mark) = self.marks.iter().find(is_reached).filter(|_| now >= FORMING) else {
             return Ok(());
-        }
-        let name: &str = NAMES[reached.trailing_zeros() as usize];
+        };
+        let name: &str = NAMES[*mark];
         Err(Violation { check: Self::CHECK, detail: format!("{process} has reached {name}") })
     }
 
     pub(super) fn judge(&self) -> Option<Check> {
-        let count: u32 = self.marks.count_ones();
+        let count: usize = self.marks.len();
         (count > 0).then(|| {
             Check::pass(Self::CHECK, format!("none of {count} forbidden failpoints was reached"))
         })

@@ -33,7 +33,7 @@ use kv_storage::mutants::Mutants;
 use crate::kv::clients::application::Supplied;
 use crate::kv::clients::workload::Workload as _;
 use crate::protocol::{Mutant, Protocol};
-use crate::scenario::{Scenario, WorkloadKind};
+use crate::scenario::{Scenario, Screen, WorkloadKind};
 pub(crate) use clients::application::{Application, Program, tally::Tally};
 pub use clients::caller::Caller;
 pub use cluster::replica::Replica;
@@ -61,6 +61,13 @@ impl Protocol for KvProtocol {
         workloads::ALL.iter().map(|workload| workload.kind()).collect()
     }
 
+    fn screen(&self) -> Screen {
+        |scenario| {
+            checks::conflicts::check(scenario)?;
+            KvSystem::new(scenario, Mutants::NONE).map(drop)
+        }
+    }
+
     fn mutants(&self) -> &[Mutant] {
         if kv_core::mutants::compiled_in() { mutants::ALL } else { &[] }
     }
@@ -82,6 +89,10 @@ impl Protocol for ApplicationProtocol {
         KvProtocol
             .system(scenario, seed, mutant)
             .map(|system| system.with_application(self.0.clone()))
+    }
+
+    fn screen(&self) -> Screen {
+        KvProtocol.screen()
     }
 
     /// The others are needed to read the scenario whose workload the application replaces.

@@ -53,4 +53,6 @@ pub enum OperatorEvent {
     },
     /// The cluster refused a change.
     Refused,
+    /// A node is about to be removed by force, which gives up the eventual keys that only it has.
+    Forced(kv_core::id::NodeId),
 }

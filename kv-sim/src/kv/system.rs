@@ -2,9 +2,11 @@
 
 use std::io;
 use std::path::Path;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 use std::time::Duration;
 
+use kv_core::availability::few_copies;
 use kv_core::cluster::ClusterMap;
 use kv_core::connection::{ATTEMPT_INTERVAL, undelivered_max};
 use kv_core::id::{Incarnation, NodeId, ShardId};
@@ -19,8 +21,9 @@ use kv_storage::mutants::Mutants;
 use kv_storage::vfs::{DiskFaults, SimDisk, SimDiskCounters, SimError, SpaceRule};
 
 use crate::engine::{
-    Boot, Caption, Check, Draw, FaultEvent, FaultKind, FaultSpec, Health, IoToken, Measures,
-    Operations, Part, Patience, ProcessId, Rng, Step, System, Violation, World,
+    Boot, Caption, Check, Conditions, Draw, FaultEvent, FaultKind, FaultSpec, Fitness, Health,
+    IoToken, Measures, Operation, Operations, Part, Patience, ProcessId, Rng, Step, System,
+    Violation, World,
 };
 use crate::kv::checks::admission::Admission;
 use crate::kv::checks::availability;
@@ -38,7 +41,8 @@ use crate::kv::clients::application::{Application, Deployment};
 use crate::kv::clients::caller::Caller;
 use crate::kv::clients::client::quiet;
 use crate::kv::clients::groups::{self, Group};
-use crate::kv::clients::{operator, upgrader};
+use crate::kv::clients::operator::{self, Orders};
+use crate::kv::clients::upgrader;
 use crate::kv::cluster::calendar::Calendar;
 use crate::kv::cluster::copies::Copies;
 use crate::kv::cluster::disks::{self, RESERVE_BYTES, Repairs};
@@ -96,6 +100,10 @@ pub struct KvSystem {
     placing: Option<Placing>,
     /// The server whose wall clock is wrong, and the wall time at which its clock shows zero.
     wrong_clock: Option<(ProcessId, Duration)>,
+    /// The nanoseconds by which the timeline has set each wall clock ahead.
+    clock_errors: SortedMap<ProcessId, Arc<AtomicI64>>,
+    has_set_clocks: bool,
+    orders: Orders,
     /// The release that each server ran last, and how often one was exchanged for the other.
     exchanges: (SortedMap<ProcessId, Release>, u64),
 }
@@ -214,6 +222,9 @@ impl KvSystem {
             next_foreign: None,
             placing: None,
             wrong_clock: None,
+            clock_errors: SortedMap::new(),
+            has_set_clocks: false,
+            orders: Orders::default(),
             exchanges: Default::default(),
         })
     }
@@ -224,6 +235,23 @@ impl KvSystem {
     pub(super) fn with_application(mut self, application: Application) -> Self {
         self.groups[0].deployment = Some(Deployment::new(application));
         self
+    }
+
+    /// The client that finalizes a rolling upgrade. It follows the workloads and the operator of random changes.
+    fn upgrader(&self) -> Option<ProcessId> {
+        let has_operator = self.scenario.membership().is_some_and(|plan| plan.changes != Some(0));
+        let index: u16 = self.scenario.client_count() + u16::from(has_operator);
+        self.scenario.mixes_releases().then_some(ProcessId::Client(index))
+    }
+
+    /// Returns true if the group has a healthy leader that reaches a healthy majority.
+    fn has_quorum(&self, group: u32, health: &Health) -> bool {
+        let Some(leader) = self.leader_of(group) else { return false };
+        let is_fit = |it: &&ProcessId| {
+            health.of_server(**it).min(health.between(leader, **it)) == Fitness::Healthy
+        };
+        let voters = || self.disks.keys().filter(|server| self.is_voter(**server, group));
+        is_fit(&&leader) && 2 * voters().filter(is_fit).count() > voters().count()
     }
 
     fn has_application(&self) -> bool {
@@ -243,11 +271,14 @@ impl KvSystem {
 
     /// Checks that no table of any server is damaged, even if it was never read.
     fn check_whole(&self, world: &World<'_, Self>) -> Result<(), String> {
-        replicas(world).try_for_each(|(server, replica)| {
-            let incarnation = replica.node().identity().incarnation;
-            let whole = disks::check_whole(&self.disks[&server], incarnation);
-            whole.map_err(|damage| format!("{server} has not noticed that {damage}"))
-        })
+        // A removed node no longer reads its disk.
+        replicas(world).filter(|(server, _)| self.is_member(*server)).try_for_each(
+            |(server, replica)| {
+                let incarnation = replica.node().identity().incarnation;
+                let whole = disks::check_whole(&self.disks[&server], incarnation);
+                whole.map_err(|damage| format!("{server} has not noticed that {damage}"))
+            },
+        )
     }
 
     /// The rule by which a disk notices that it is full.
@@ -300,8 +331,50 @@ impl System for KvSystem {
     const MARKS: &'static [&'static str] = kv_core::marks::NAMES;
     const DEFAULT_MARK_COUNT: usize = kv_core::marks::Mark::PrepareProposed as usize + 1;
 
-    fn take_marks(&mut self) -> u64 {
-        marks::take()
+    fn take_reached(&mut self, reached: &mut Vec<usize>) {
+        marks::take(reached);
+    }
+
+    fn prepare(&mut self, conditions: &Conditions) {
+        self.timeline.allowances.add_limits(conditions);
+    }
+
+    fn convergence_allowance(&self) -> u64 {
+        // The final requests read every key, and may do so one by one.
+        let keys = self.scenario.workloads().map(|it| it.keys.min(1_000));
+        let waits: bool = self.scenario.workloads().any(|it| it.kind == "status");
+        // That workload first waits for the warnings to clear.
+        u64::from(waits) * 30_000_000_000
+            + self.timeline.allowances.for_round_trips(600 + 8 * keys.max().unwrap_or(0))
+    }
+
+    fn operate(&mut self, operation: Operation, server: ProcessId) -> bool {
+        let is_possible: bool = match operation {
+            Operation::TransferLeader(group) => self.is_voter(server, group),
+            // Earlier orders may still change that.
+            _ if self.orders.changes_members() => true,
+            _ => self.is_member(server) != (operation == Operation::Add),
+        };
+        is_possible.then(|| self.orders.add(operation, server)).is_some()
+    }
+
+    fn may_wipe(&self, server: ProcessId) -> bool {
+        let is_redundant = |map: &ClusterMap| !map.is_moving() && few_copies(map).is_none();
+        self.is_member(server)
+            && !self.orders.changes_members()
+            && self.map.as_ref().is_some_and(is_redundant)
+    }
+
+    fn wipe(&mut self, server: ProcessId) {
+        self.disks[&server].wipe();
+        self.founders.remove(&server);
+        self.invariants.on_wipe(server);
+        self.orders.add_wiped(server);
+    }
+
+    fn set_wall_clock_error(&mut self, server: ProcessId, error: i64) {
+        self.has_set_clocks = true;
+        self.clock_errors.entry(server).or_default().store(error, Ordering::Relaxed);
     }
 
     fn task_epoch(&self) -> Option<Duration> {
@@ -342,6 +415,7 @@ impl System for KvSystem {
             admission: self.admission.clone(),
             unix_epoch: wrong
                 .map_or_else(|| wall_clocks::unix_epoch(&self.scenario, &boot), |it| it.1),
+            clock_error: Arc::clone(self.clock_errors.entry(boot.process).or_default()),
             calendar: self.calendar.clone(),
             auto_upgrade: self.raises_itself && !self.scenario.cluster.is_born_raised,
             has_users: self.groups[0].workload.has_users(),
@@ -382,11 +456,11 @@ impl System for KvSystem {
             }
             return client;
         }
-        match (boot.process, scenario.membership()) {
-            (ProcessId::Client(index), Some(plan)) if index == scenario.client_count() => {
-                operator::spawn(scenario, plan, &boot)
-            }
-            _ => upgrader::spawn(scenario, &boot),
+        let random = scenario.membership().filter(|plan| plan.changes != Some(0));
+        match random.filter(|_| boot.process == ProcessId::Client(scenario.client_count())) {
+            Some(plan) => operator::spawn(scenario, plan, &boot),
+            None if Some(boot.process) == self.upgrader() => upgrader::spawn(scenario, &boot),
+            None => self.orders.spawn(scenario, &boot),
         }
     }
 
@@ -507,6 +581,9 @@ impl System for KvSystem {
                         group.on_event(step.now, index, &*event, &mut self.timeline);
                     }
                 }
+                Note::Operator(crate::kv::note::OperatorEvent::Forced(node)) => {
+                    self.groups.iter_mut().for_each(|it| it.history.on_forced_removal(node));
+                }
                 Note::Operator(event) => self.changes.on_event(event),
                 Note::Node(_)
                 | Note::Applied(_)
@@ -525,6 +602,8 @@ impl System for KvSystem {
 
     fn inspect(&mut self, world: &World<'_, Self>, health: &Health) {
         self.progress.inspect(&self.scenario, world, health);
+        let has_quorum = (0..=self.scenario.cluster.shards).all(|it| self.has_quorum(it, health));
+        self.timeline.allowances.inspect(world.now(), health, has_quorum);
     }
 
     fn rot(&mut self, server: ProcessId, rng: &mut Rng) -> Option<String> {
@@ -606,7 +685,8 @@ impl System for KvSystem {
         }
         // An application may leave TTLs and leases behind, so its cluster need never become idle.
         if self.has_application() {
-            return judge::served(world).and_then(|()| judge::equal_replicas(world));
+            return judge::served(world, self.upgrader())
+                .and_then(|()| judge::equal_replicas(world));
         }
         let counting = || Err("idle traffic is still being measured".into());
         if self.monitor.is_counting(world.now()) {
@@ -614,7 +694,7 @@ impl System for KvSystem {
         }
         // Comparing the replicas takes long, and is in vain while the clients are still quiet.
         if self.quiet.has_passed_early(world.now()) {
-            judge::served(world)?;
+            judge::served(world, self.upgrader())?;
         }
         let changes = self.scenario.membership().map_or(Ok(()), |_| settled(world));
         let is_upgraded: bool = self.scenario.mixes_releases() && !judge::has_old_release(world);
@@ -624,10 +704,10 @@ impl System for KvSystem {
         };
         let equal = changes.and(raised).and_then(|()| judge::equal_replicas(world));
         let became_equal = self.quiet.check(world.now(), &equal);
-        equal.and(became_equal).and_then(|()| judge::served(world))?;
+        equal.and(became_equal).and_then(|()| judge::served(world, self.upgrader()))?;
         judge::released(world)?;
         if self.scenario.is_eventual() {
-            cells::converged(world)?;
+            cells::converged(world, self.has_set_clocks)?;
         } else if self.is_typed {
             judge::swept(world)?;
         }
@@ -669,7 +749,7 @@ impl System for KvSystem {
         checks.extend(self.safety_nets.judge());
         if self.scenario.is_eventual()
             && world.is_complete()
-            && let Ok(cells) = cells::converged(world)
+            && let Ok(cells) = cells::converged(world, self.has_set_clocks)
         {
             self.groups[0].history.on_cells(cells);
         }
@@ -711,6 +791,15 @@ impl System for KvSystem {
         let wanted = self.scenario.leaders.filter(|_| world.is_complete());
         checks.extend(wanted.map(|wanted| leaders::judge(wanted, &self.timeline)));
         checks
+    }
+
+    fn must_restart(&self, server: ProcessId) -> bool {
+        // The clients may need the current release for their last calls.
+        self.releases.is_outdated(server)
+    }
+
+    fn legend(&self, message: &str) -> String {
+        self.invariants.legend(message)
     }
 
     fn measures(&self) -> Measures {

@@ -11,10 +11,11 @@ use toml::de::{DeTable, DeValue, Deserializer};
 use toml::{Spanned, Table};
 
 use super::reader::{Problems, Reader};
-use super::{Memory, Problem, Scenario, WorkloadKind, script};
+use super::{Memory, Problem, Scenario, Screen, Validity, WorkloadKind, script};
 use crate::engine::{Draw as _, MILLION, Rng};
 
 pub(super) const KEY: &str = "choice";
+pub(super) const THEN: &str = "then";
 
 /// The file of a scenario with choices, which is read again for each seed.
 #[derive(Clone, Debug)]
@@ -24,6 +25,8 @@ pub struct Source {
     pub(super) kinds: Vec<WorkloadKind>,
     /// If set, the choices of a workload have only the options of this kind.
     pub(super) workload: Option<String>,
+    /// Rules out the options that the protocol cannot judge.
+    pub(super) screen: Screen,
 }
 
 impl PartialEq for Source {
@@ -35,17 +38,27 @@ impl PartialEq for Source {
 pub(super) struct Choice<'a> {
     /// Chance that any option is taken, in a million.
     chance: u32,
+    /// True if the later choices are left out once an option of this one is taken.
+    is_last: bool,
     options: Vec<&'a Spanned<DeValue<'a>>>,
 }
 
 impl Source {
     /// The mistakes in the choices, and in each option if it alone is taken.
-    pub(super) fn check(&self, root: &Spanned<DeTable<'_>>) -> Vec<Problem> {
-        let problems = Problems::default();
-        let options = choices(root, &problems).into_iter().flat_map(|choice| choice.options);
-        let of_options: Vec<Problem> =
-            options.flat_map(|option| self.read(&overlaid(root, option)).1).collect();
-        [problems.into_list(&self.text), of_options].concat()
+    pub(super) fn check(&self) -> Vec<Problem> {
+        let mut all: Vec<Problem> = Vec::new();
+        for end in [0.0, 1.0] {
+            let (text, problems) = (with_numbers(&self.text, || end), Problems::default());
+            let root = DeTable::parse_recoverable(&text).0;
+            let options = choices(&root, &problems).into_iter().flat_map(|choice| choice.options);
+            let of_options: Vec<Problem> =
+                options.flat_map(|option| self.read(&overlaid(&root, option)).1).collect();
+            all = [problems.into_list(&self.text), of_options].concat();
+            if !all.is_empty() || text == self.text {
+                break;
+            }
+        }
+        all
     }
 
     /// The scenario of a seed.
@@ -60,7 +73,9 @@ impl Source {
         seed: u64,
         then: impl FnOnce(Spanned<DeTable<'_>>, Vec<String>) -> T,
     ) -> T {
-        let (file, problems) = (DeTable::parse_recoverable(&self.text).0, Problems::default());
+        let mut rng = Rng::fork(seed, "ranges", 0);
+        let text: String = with_numbers(&self.text, || rng.between(0, 1_000) as f64 / 1e3);
+        let (file, problems) = (DeTable::parse_recoverable(&text).0, Problems::default());
         let (mut root, mut chosen) = (file.clone(), Vec::<String>::new());
         for (number, mut choice) in (0..).zip(choices(&file, &problems)) {
             if let Some(kind) = self.workload.as_deref()
@@ -69,18 +84,43 @@ impl Source {
                 choice.options.retain(|option| workload_of(option) == Some(kind));
                 choice.chance = MILLION;
             }
-            if choice.options.is_empty() {
+            if choice.options.is_empty() || (choice.is_last && self.workload.is_some()) {
                 continue;
             }
             let mut rng = Rng::fork(seed, KEY, number);
             let option = choice.options[rng.index(choice.options.len())];
-            let next = overlaid(&root, option);
-            if rng.chance(choice.chance) && self.read(&next).1.is_empty() {
+            let next = rng.chance(choice.chance).then(|| overlaid(&root, option));
+            if let Some(next) = next.filter(|next| self.accepts(next)) {
                 root = next;
-                chosen.push(self.text[option.span()].into());
+                let table = option.get_ref().as_table().cloned().map(to_table).unwrap_or_default();
+                chosen.push(match &text[option.span()] {
+                    written
+                        if written.starts_with('{') && !self.text[option.span()].contains("..") =>
+                    {
+                        written.into()
+                    }
+                    _ => toml::Value::Table(table).to_string(),
+                });
+                if choice.is_last {
+                    break;
+                }
             }
         }
         then(root, chosen)
+    }
+
+    fn accepts(&self, root: &Spanned<DeTable<'_>>) -> bool {
+        let problems = Problems::default();
+        let (mut scenario, plan) =
+            Scenario::read(Reader::new(root, &problems), "", &self.kinds, None);
+        let has_two_sizes: bool = scenario.cluster.fewer_nodes.is_some();
+        if !problems.into_list(&self.text).is_empty()
+            || (has_two_sizes && !self.read(root).1.is_empty())
+        {
+            return false;
+        }
+        plan.regions.apply(&mut scenario.network);
+        plan.validity == Validity::Control || (self.screen)(&plan.for_checks(&scenario)).is_ok()
     }
 
     fn read(&self, root: &Spanned<DeTable<'_>>) -> (Scenario, Vec<Problem>) {
@@ -107,10 +147,44 @@ impl Scenario {
         Ok(())
     }
 
+    /// Makes every seed skip the options that `screen` rejects.
+    pub(crate) fn screen_choices(&mut self, screen: Screen) {
+        self.choices.iter_mut().for_each(|source| source.screen = screen);
+    }
+
     /// The kind that [`Scenario::fix_workload`] has set.
     pub(crate) fn fixed_workload(&self) -> Option<&str> {
         self.choices.as_ref()?.workload.as_deref()
     }
+}
+
+/// Replaces each range in the options, such as `"0.5..500"`, with a number from it. `draw` gives a position from 0 to 1
+/// on a logarithmic scale. All offsets stay as they are, so problems keep their lines and columns.
+fn with_numbers(text: &str, mut draw: impl FnMut() -> f64) -> String {
+    let mut drawn: String = text.into();
+    if !text.contains("..") {
+        return drawn;
+    }
+    let root = DeTable::parse_recoverable(text).0;
+    let mut open: Vec<&Spanned<DeValue<'_>>> = root.get_ref().get(KEY).into_iter().collect();
+    while let Some(value) = open.pop() {
+        open.extend(value.get_ref().as_table().into_iter().flat_map(|table| table.values()));
+        open.extend(value.get_ref().as_array().into_iter().flat_map(|array| array.iter()));
+        let Some((low, high)) = value.get_ref().as_str().and_then(|it| it.split_once("..")) else {
+            continue;
+        };
+        let bound = |text: &str| text.parse::<f64>().ok().filter(|it| (1e-6..=1e12).contains(it));
+        let Some((least, most)) = bound(low).zip(bound(high)) else { continue };
+        let number: f64 = least * libm::pow(most / least, draw());
+        // As many decimals as the bounds have, so whole numbers stay whole.
+        let decimals = |text: &str| text.split_once('.').map_or(0, |(_, digits)| digits.len());
+        let (width, decimals) = (value.span().len(), decimals(low).max(decimals(high)));
+        let number: String = format!("{number:<width$.decimals$}");
+        if number.len() == width {
+            drawn.replace_range(value.span(), &number);
+        }
+    }
+    drawn
 }
 
 /// The value of `workload.kind` in an option.
@@ -129,6 +203,7 @@ pub(super) fn choices<'a>(
         }
         Choice {
             chance: reader.rate("chance", 1.0, 0.0..=1.0),
+            is_last: reader.choice(THEN, false, &[("continue", false), ("stop", true)]),
             options: reader.list("options", "table"),
         }
     })

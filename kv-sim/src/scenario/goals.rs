@@ -14,18 +14,20 @@ enum Metric {
     P99,
     Latency,
     Stall,
+    WriteStall,
     Failed,
     Unknown,
 }
 
 impl Metric {
-    const ALL: [Self; 8] = [
+    const ALL: [Self; 9] = [
         Self::Throughput,
         Self::Ratio,
         Self::P50,
         Self::P99,
         Self::Latency,
         Self::Stall,
+        Self::WriteStall,
         Self::Failed,
         Self::Unknown,
     ];
@@ -39,6 +41,7 @@ impl Metric {
             Self::P99 => ("p99_max_ms", "p99", " ms"),
             Self::Latency => ("latency_max_ms", "highest latency", " ms"),
             Self::Stall => ("stall_max_ms", "longest stall", " ms"),
+            Self::WriteStall => ("write_stall_max_ms", "longest stall of writes", " ms"),
             Self::Failed => ("failed_max", "failed operations", ""),
             Self::Unknown => ("unknown_max", "unknown outcomes", ""),
         }
@@ -66,10 +69,17 @@ impl Metric {
             (Self::P99, Some((_, p99))) => Ok(p99),
             (Self::Latency, _) => Ok(service.latency_max_ms.unwrap_or_default()),
             (Self::Stall, _) => Ok(service.stall_ms),
+            (Self::WriteStall, _) => Ok(service.write_stall_ms),
             (Self::Failed, _) => Ok(service.failed as f64),
             (Self::Unknown, _) => Ok(service.unknown as f64),
         }
     }
+}
+
+/// Rounds a value, but not to its limit.
+fn shown(value: f64, limit: f64) -> f64 {
+    let rounded = [1e2, 1e4].map(|scale| (value * scale).round() / scale);
+    rounded.into_iter().find(|it| (it - limit).abs() > 1e-9).unwrap_or(value)
 }
 
 #[derive(Clone, Debug, PartialEq)]
@@ -81,7 +91,7 @@ struct Window {
 
 impl Window {
     fn read(reader: &mut Reader<'_>, period: Option<Range<u64>>, has_baseline: bool) -> Self {
-        let keys: [&str; 8] = Metric::ALL.map(|metric| metric.labels().0);
+        let keys: [&str; 9] = Metric::ALL.map(|metric| metric.labels().0);
         if !reader.has("window") && !keys.iter().any(|key| reader.has(key)) {
             reader.fail_table(format_args!("sets no goal; add one of {}", keys.join(", ")));
         }
@@ -204,7 +214,7 @@ impl Goals {
                         let is_met: bool =
                             if metric.is_minimum() { value >= limit } else { value <= limit };
                         let text: String =
-                            format!("{period}: {name} {}{unit}", (value * 100.0).round() / 100.0);
+                            format!("{period}: {name} {}{unit}", shown(value, limit));
                         if is_met {
                             met.push(text);
                         } else {

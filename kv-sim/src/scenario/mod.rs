@@ -18,8 +18,9 @@ mod plan;
 mod reader;
 mod regions;
 mod script;
+pub(crate) mod swarm;
 mod syntax;
-mod timeline;
+pub(crate) mod timeline;
 mod workload;
 
 use std::iter;
@@ -29,7 +30,7 @@ use toml::de::DeTable;
 
 use crate::engine::{
     ClockProfile, DiskProfile, Draw as _, FaultKind, FaultSpec, Latency, Membership,
-    NetworkProfile, Probes, Rng, RunConfig, Victims,
+    NetworkProfile, Probes, Rng, RunConfig, Transport, Victims,
 };
 use reader::{Problems, Reader};
 
@@ -38,7 +39,7 @@ pub(crate) use choice::settled;
 pub(crate) use file::{BUILT_IN, built_in, load_with_text};
 pub use file::{LoadError, load};
 pub(crate) use goals::Goals;
-pub(crate) use plan::Plan;
+pub(crate) use plan::{OUT_OF_BUDGET, Plan, Validity};
 pub use reader::Problem;
 pub use script::Replay;
 pub(crate) use script::SEED_LIMIT;
@@ -50,6 +51,9 @@ const SECOND: f64 = 1e9;
 const MILLISECOND: f64 = 1e6;
 /// Nanoseconds in a microsecond.
 const MICROSECOND: f64 = 1e3;
+
+/// Says why a protocol cannot run or judge a scenario, if so.
+pub type Screen = fn(&Scenario) -> Result<(), String>;
 
 /// Seconds in which a cluster must converge, unless the scenario sets another limit.
 const LIVENESS: f64 = 30.0;
@@ -290,8 +294,9 @@ impl Scenario {
                 name: name.into(),
                 kinds: kinds.into(),
                 workload: None,
+                screen: |_| Ok(()),
             };
-            problems = source.check(&root);
+            problems = source.check();
             scenario.choices = Some(source);
         }
         // On a line that is no TOML, all other problems follow from that.
@@ -344,14 +349,17 @@ impl Scenario {
             ("together", Some(Leaders::Together)),
             ("spread", Some(Leaders::Spread)),
         ];
-        let changes_members = reader.has_in("faults", "membership");
+        // These steps of the timeline change the defaults of the sections before it.
+        let steps: Vec<&str> = reader.peek_texts(timeline::KEY, "fault");
+        let step_count = |names: &[&str]| steps.iter().filter(|it| names.contains(it)).count();
+        let changes_members = reader.has_in("faults", "membership")
+            || step_count(&["add-node", "remove-node", "replace-node", "wipe"]) > 0;
         let liveness = if changes_members { LIVENESS_OF_CHANGES } else { LIVENESS };
-        let (mut reach, mut is_sample): (Vec<String>, bool) = (Vec::new(), false);
+        let (mut reach, mut validity): (Vec<String>, Validity) = (Vec::new(), Validity::Normal);
         let (safety, liveness, expect, checks, never, answer_time, messages_max, leaders) =
             section(&mut reader, "run", |reader| {
                 reach = reader.texts("reach");
-                is_sample =
-                    reader.choice("validity", false, &[("strict", false), ("sample", true)]);
+                validity = reader.choice("validity", Validity::Normal, &Validity::NAMES);
                 (
                     reader.time("safety_seconds", 60.0, SECOND, 1.0..=36_000.0),
                     reader.time("liveness_seconds", liveness, SECOND, 1.0..=3_600.0),
@@ -385,7 +393,15 @@ impl Scenario {
         if let Some(plan) = membership(&faults).filter(|_| !has_spares) {
             cluster.spares = plan.servers_min().saturating_sub(cluster.nodes);
         }
-        cluster.watches_runs |= faults.iter().any(|fault| fault.kind() == FaultKind::Copy);
+        if !has_spares && cluster.spares == 0 {
+            let named = reader.peek_texts(timeline::KEY, "target").into_iter();
+            let numbers = named.filter_map(|name| name.strip_prefix('n')?.parse::<u16>().ok());
+            let joining: usize = step_count(&["add-node", "replace-node"]).min(100);
+            let highest: u16 = numbers.filter(|it| joining > 0 && *it <= 100).max().unwrap_or(0);
+            cluster.spares = highest.saturating_sub(cluster.nodes).max(joining as u16);
+        }
+        cluster.watches_runs |=
+            faults.iter().any(|fault| fault.kind() == FaultKind::Copy) || step_count(&["copy"]) > 0;
         let processes = (cluster.nodes + cluster.spares, workload.clients);
         let (mut network, mut conditions) =
             section(&mut reader, "network", |reader| network::read(reader, processes));
@@ -396,6 +412,9 @@ impl Scenario {
             (disk(reader), reader.choice("space", DiskSpace::Kept, &DISK_SPACES))
         });
         network::check_transport(&reader, &mut network, &faults);
+        if network.transport == Transport::Either && step_count(&["duplicate", "reorder"]) > 0 {
+            network.transport = Transport::Datagrams;
+        }
         check_availability(&reader, &cluster, &checks, &faults);
         reader.skip(choice::KEY);
         if !reader.texts(include::KEY).is_empty() {
@@ -429,12 +448,18 @@ impl Scenario {
         let config: RunConfig = scenario.run_config(0);
         scenario.script = reader.table(script::KEY, |reader| script::read(reader, &config));
         let regions = regions::Regions::read(&mut reader, &config);
-        let (timeline, steps) = timeline::read(&mut reader, &scenario, &regions);
-        (conditions.timeline, conditions.aim, conditions.is_sample) = (timeline, aim, is_sample);
+        let crashing = kinds.iter().filter(|kind| kind.uses.contains(&"abandon_rate"));
+        let crashing: Vec<&'static str> = crashing.map(|kind| kind.name).collect();
+        let (timeline, steps) = timeline::read(&mut reader, &scenario, &regions, &crashing);
+        (conditions.timeline, conditions.aim) = (timeline, aim);
+        conditions.is_sample = validity == Validity::Sample;
+        conditions.allows_short_runs = validity != Validity::Strict;
+        // A late step would miss the period that a goal measures.
+        conditions.waits_for_targets = validity != Validity::Strict && !reader.has(Goals::NAME);
         let goals: Goals =
             reader.table(Goals::NAME, |reader| Goals::read(reader, safety)).unwrap_or_default();
         reader.finish();
-        (scenario, Plan { conditions, steps, regions, goals, reach })
+        (scenario, Plan { conditions, steps, regions, goals, reach, validity, crashing })
     }
 
     /// A JSON schema of scenario files, for editors. The code that reads the keys writes it, so the two agree.
@@ -486,10 +511,32 @@ impl Scenario {
         let unknown = unknown
             .map(|mark| ("faults.triggered.marks", mark))
             .or_else(|| Some(("run.never", self.never.iter().find(is_unknown)?)))
-            .or_else(|| Some(("run.reach", plan.reach.iter().find(is_unknown)?)));
+            .or_else(|| Some(("run.reach", plan.reach.iter().find(is_unknown)?)))
+            .or_else(|| {
+                let mut named = plan.conditions.timeline.iter().flat_map(|step| &step.failpoint);
+                Some(("timeline.at_failpoint", named.find(is_unknown)?))
+            });
         unknown.map_or(Ok(()), |(key, mark)| {
             Err(format!("`{key}` has \"{mark}\", which is not one of {}", known.join(", ")))
         })
+    }
+
+    /// The optional modes of the cluster and its environment that are enabled.
+    pub(crate) fn modes(&self) -> Vec<&'static str> {
+        let cluster: &Cluster = &self.cluster;
+        let modes = [
+            ("leases", cluster.lease_drift.is_some()),
+            ("batched steps", cluster.gather > 0),
+            ("copy detection", cluster.watches_runs),
+            ("changing addresses", cluster.changes_addresses),
+            ("leader balancing", cluster.request_cost > 0),
+            ("scrubbing", cluster.scrub.is_some()),
+            ("shards on only some nodes", cluster.voters() < cluster.nodes.into()),
+            ("distant links", !self.network.links.is_empty()),
+            ("membership changes", self.membership().is_some()),
+            ("mixed releases", self.mixes_releases()),
+        ];
+        modes.into_iter().filter_map(|(name, is_on)| is_on.then_some(name)).collect()
     }
 
     /// The plan for changes of the members, if there is one.

@@ -6,6 +6,7 @@
 //! file can also write down each key that is asked for, as a JSON schema.
 
 use std::cell::RefCell;
+use std::collections::BTreeSet;
 use std::fmt;
 use std::ops::{Range, RangeInclusive};
 use std::str::FromStr;
@@ -549,8 +550,18 @@ impl<'a> Reader<'a> {
                 let hint = nearest(name, self.known.iter().copied())
                     .first()
                     .map(|near| format!(": did you mean `{near}`?"));
+                let valid = || {
+                    format!(
+                        ": the valid keys are {}",
+                        BTreeSet::from_iter(&self.known)
+                            .into_iter()
+                            .copied()
+                            .collect::<Vec<_>>()
+                            .join(", ")
+                    )
+                };
                 let message =
-                    format!("unknown key `{}{name}`{}", self.path, hint.unwrap_or_default());
+                    format!("unknown key `{}{name}`{}", self.path, hint.unwrap_or_else(valid));
                 self.problems.add(key.span().start, message);
             }
         }

@@ -37,10 +37,12 @@ impl Regions {
         let count: usize = regions.0.len();
         let unassigned: Vec<ProcessId> =
             config.processes().filter(|process| count > 0 && !regions.has(*process)).collect();
+        let open: Vec<usize> = (0..count).filter(|it| regions.0[*it].members.is_empty()).collect();
         for (index, process) in unassigned.into_iter().enumerate() {
             match process {
-                ProcessId::Server(_) => reader
+                ProcessId::Server(_) if open.is_empty() => reader
                     .fail(KEY, format_args!("must list {process} in the `members` of one region")),
+                ProcessId::Server(_) => regions.0[open[index % open.len()]].members.push(process),
                 ProcessId::Client(_) => regions.0[index % count].members.push(process),
             }
         }
@@ -52,7 +54,7 @@ impl Regions {
     }
 
     fn read_next(&self, reader: &mut Reader<'_>, names: &[&str], config: &RunConfig) -> Region {
-        reader.require(&["name", "members"]);
+        reader.require(&["name"]);
         let name: String = reader.text("name").unwrap_or_default().into();
         if RESERVED_TARGETS.contains(&name.as_str())
             || network::process_named(&name, (u16::MAX, u16::MAX)).is_ok()

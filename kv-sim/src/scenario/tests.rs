@@ -168,7 +168,10 @@ kinds = ["one", "third", 3]
 safety_seconds = -1
 "#;
     let problems = parse(text, "x").unwrap_err();
-    let lines: Vec<String> = problems.iter().map(ToString::to_string).collect();
+    let mut lines: Vec<String> = problems.iter().map(ToString::to_string).collect();
+    for line in &mut lines {
+        line.truncate(line.find(": the valid keys are bit-rot, ").unwrap_or(line.len()));
+    }
     let expected = [
         "1:1: unknown key `nmae`: did you mean `name`?",
         "3:9: `cluster.nodes` must be from 1 to 100",
@@ -269,7 +272,7 @@ delay_ms = "long"
         "5:13: `faults.clock-drift.drift_max` must be from 0.000001 to 0.5",
         "7:17: `faults.clock-jump.ahead_seconds` must be from 0.001 to 60",
         "9:13: `faults.flapping.period_ms` must be from 0.001 to 60000",
-        "11:1: unknown key `faults.swizzle.duration_seconds`",
+        "11:1: unknown key `faults.swizzle.duration_seconds`: the valid keys are interval_seconds, step_seconds",
         "13:12: `faults.slow-disk.delay_ms` must be a whole number or a fraction, not of type string",
     ];
     let lines = wrong(text);

@@ -4,6 +4,7 @@
 //! command line. So the seeds are spread evenly, and a range that is split over several machines
 //! runs the same pairs.
 
+mod combinations;
 mod junit;
 
 use std::cmp::Reverse;
@@ -19,6 +20,7 @@ use crate::measured::{FirstWrites, deadlocks_in_words};
 use crate::protocol::Protocol;
 use crate::report::{Report, Verdict, shortened};
 use crate::runner::{Job, Loaded, Program, RunError, create, wall_now};
+use combinations::Combinations;
 
 /// Causes shown at most.
 const CAUSES_MAX: usize = 12;
@@ -41,6 +43,8 @@ pub(crate) struct Sweep<'a> {
     pub(crate) check_heals: bool,
     /// True if some run must reach each mark.
     pub(crate) check_marks: bool,
+    /// True if the summary lists all pairs of a failpoint and a fault or mode that never met.
+    pub(crate) lists_combinations: bool,
     /// Time after which no further run begins.
     pub(crate) limit: Option<Duration>,
     pub(crate) junit: Option<&'a Path>,
@@ -146,6 +150,7 @@ impl Sweep<'_> {
         let mut tallies: BTreeMap<usize, Tally> = BTreeMap::new();
         let mut findings: Vec<Report> = Vec::new();
         let mut unreached: Vec<&str> = P::System::MARKS.to_vec();
+        let mut combinations = Combinations::default();
         let mut broken = Ok(());
         let (began, mut told_at, mut done) = (wall_now(), Duration::ZERO, 0);
         // JSON on the same terminal would run into the line.
@@ -165,6 +170,7 @@ impl Sweep<'_> {
                         };
                         tallies.entry(scenario).or_insert_with(first).add(report);
                         unreached.retain(|mark| !report.measures.marks.contains_key(mark));
+                        combinations.add(&full);
                         if self.json {
                             broken = writeln!(out, "{}", full.to_json()).map_err(Err);
                         }
@@ -216,7 +222,7 @@ impl Sweep<'_> {
             true => unkept.map_or(Ok(()), |reason| {
                 writeln!(err, "error: {reason}; run without --json for details")
             }),
-            false => self.write_summary(out, &tallies, &findings, &unreached),
+            false => self.write_summary(out, &tallies, &findings, (&unreached, &combinations)),
         };
         let exit = match (sum.fail, sum.invalid) {
             _ if unkept.is_some() => Exit::Violated,
@@ -254,7 +260,7 @@ impl Sweep<'_> {
         out: &mut dyn Write,
         tallies: &BTreeMap<usize, Tally>,
         findings: &[Report],
-        unreached: &[&str],
+        (unreached, combinations): (&[&str], &Combinations),
     ) -> io::Result<()> {
         let sum = Tally::sum(tallies.values());
         let Range { start, end } = self.seeds;
@@ -288,6 +294,7 @@ impl Sweep<'_> {
             let name = &self.scenarios[*index].scenario.name;
             writeln!(out, "  {name:<20} never reached {}", tally.missed.join(", "))?;
         }
+        combinations.write(out, self.lists_combinations)?;
         self.write_heals(out, tallies)?;
         self.write_deadlocks(out, tallies)?;
         let mut causes: BTreeMap<(String, Vec<&str>), (usize, &Report, &Check)> = BTreeMap::new();

@@ -78,12 +78,13 @@ impl<S: System> Driver<'_, S> {
         }
     }
 
-    pub(super) fn on_marks(&mut self, process: ProcessId, marks: u64) {
-        for mark in (0..S::MARKS.len()).filter(|mark| marks >> mark & 1 == 1) {
-            self.mark_counts[mark] += 1;
-            if let Some(strike) = self.strike_at_mark(process, mark) {
-                self.strike(FaultKind::Triggered, strike);
-            }
+    pub(super) fn on_mark(&mut self, process: ProcessId, mark: usize) {
+        let Some(name) = S::MARKS.get(mark) else { return };
+        self.mark_counts[mark] += 1;
+        self.combinations.extend(self.active.iter().map(|fault| (mark, *fault)));
+        self.fire_at_failpoint(process, name);
+        if let Some(strike) = self.strike_at_mark(process, mark) {
+            self.strike(FaultKind::Triggered, strike);
         }
     }
 
@@ -156,6 +157,11 @@ impl<S: System> Driver<'_, S> {
         }
         // A script that was written by hand may end what has not begun.
         self.lasting = self.lasting.saturating_sub(u32::from(event.edge == FaultEdge::Ends));
+        match (event.edge, self.active.iter().position(|other| *other == name)) {
+            (FaultEdge::Begins, _) if lasts => self.active.push(name),
+            (FaultEdge::Ends, Some(index)) => _ = self.active.remove(index),
+            _ => {}
+        }
         if let Some(film) = &mut self.outbox.tracer.film {
             film.on_fault(self.now, name, event, lasts);
         }
@@ -177,7 +183,14 @@ impl<S: System> Driver<'_, S> {
             Action::Exit(server) => self.crash(server, Cause::Exit).await,
             Action::Crash(server) => self.crash(server, Cause::Power).await,
             Action::FailSync(server) => self.crash(server, Cause::Sync).await,
+            Action::Restart(server) | Action::StartForeign(server)
+                if self.servers[usize::from(server)].process.holds.down > 0 => {}
+            Action::Resume(server)
+                if self.servers[usize::from(server)].process.holds.paused > 0 => {}
             Action::Restart(server) => self.start(server).await,
+            Action::Wipe(server) => {
+                self.system.iter_mut().for_each(|it| it.wipe(ProcessId::Server(server)))
+            }
             Action::StartForeign(server) => self.start_foreign(server).await,
             Action::Pause(server) => self.pause(server),
             Action::Resume(server) => self.resume(server),
@@ -431,6 +444,7 @@ impl<S: System> Driver<'_, S> {
         self.healed = true;
         self.unsettle(AFTEREFFECT_MAX);
         self.pending.clear();
+        self.active.clear();
         self.close_agenda();
         if let Some(film) = &mut self.outbox.tracer.film {
             film.on_healed(self.now);
@@ -440,7 +454,9 @@ impl<S: System> Driver<'_, S> {
         self.heal_bandwidth();
         for server in 0..self.config.servers {
             let state: &ServerState = &self.servers[usize::from(server)];
-            if state.is_foreign || state.stopping.is_some() {
+            let is_outdated =
+                self.system.as_ref().is_some_and(|it| it.must_restart(ProcessId::Server(server)));
+            if state.is_foreign || state.stopping.is_some() || (is_outdated && state.up) {
                 self.crash(server, Cause::Power).await;
             }
             self.set_full(server, false);
@@ -448,8 +464,15 @@ impl<S: System> Driver<'_, S> {
             self.finish_slow_syncs(server, self.now + AFTEREFFECT_MAX);
             self.set_event_time(server, self.conditions.event_time);
             self.set_clock(server, Clock::heal);
+            self.shift_wall_clock(server, -self.servers[usize::from(server)].wall_clock_error);
             self.resume(server);
             self.start(server).await;
+        }
+        for client in 0..self.config.clients {
+            let holds = std::mem::take(&mut self.clients[usize::from(client)].0.holds);
+            if holds.down + holds.paused > 0 {
+                self.release_client(client, holds.down > 0);
+            }
         }
         self.outbox.tracer.event(self.now, Who::WORLD, Kind::Phase, &[], || {
             "liveness: all faults are healed".into()

@@ -13,6 +13,7 @@ impl<S: System> Driver<'_, S> {
             settled_at: self.settled_at,
             has_connections: self.network.has_connections,
             servers: self.servers.iter().map(|server| self.server_fitness(server)).collect(),
+            clients: (0..self.config.clients).map(|it| self.client_fitness(it)).collect(),
             links: links.map(|link| self.link_fitness(link)).collect(),
         };
         let Some(mut system) = self.system.take() else { return };
@@ -50,6 +51,16 @@ impl<S: System> Driver<'_, S> {
         } else {
             Fitness::Healthy
         }
+    }
+
+    fn client_fitness(&self, index: u16) -> Fitness {
+        let client = ProcessId::Client(index);
+        if !self.is_up(client) || self.defers(client) {
+            return Fitness::Absent;
+        }
+        let servers = (0..self.config.servers).map(ProcessId::Server);
+        let links = servers.flat_map(|server| [(client, server), (server, client)]);
+        links.map(|link| self.link_fitness(link)).min().unwrap_or(Fitness::Healthy)
     }
 
     fn link_fitness(&self, (from, to): (ProcessId, ProcessId)) -> Fitness {

@@ -10,7 +10,7 @@
 //! Those of a crashed server are lost. Disk operations that are in flight in a crash go to the
 //! system, and never complete.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
@@ -94,6 +94,10 @@ struct ProcessState {
     /// Time at which the queue wakes the process next.
     timer_at: u64,
     stuck: u32,
+    holds: timeline::Holds,
+    /// For a client: true from a crash until its restart, and the inputs that have arrived during a pause.
+    must_restart: bool,
+    kept: Vec<Event>,
 }
 
 struct ServerState {
@@ -111,6 +115,7 @@ struct ServerState {
     cpu: cpu::Cpu,
     /// The step that has asked it to shut down, until it has exited.
     stopping: Option<timeline::Injection>,
+    wall_clock_error: i64,
 }
 
 pub(crate) struct Driver<'a, S: System> {
@@ -121,6 +126,18 @@ pub(crate) struct Driver<'a, S: System> {
     send_queues: BTreeMap<(ProcessId, ProcessId), bandwidth::SendQueue>,
     /// For each timeline step, how many of its firings have not happened.
     pub(crate) unfired: Vec<u64>,
+    /// For each step, the longest time that it has waited for a target.
+    pub(crate) lateness: Vec<u64>,
+    /// For each timeline step, the processes that it has hit last.
+    targets: Vec<Vec<ProcessId>>,
+    /// The firings that wait for their failpoints.
+    armed: Vec<timeline::Firing>,
+    /// The names of the faults in progress.
+    active: Vec<&'static str>,
+    /// The marks that were reached while a fault was in progress, each with the name of that fault.
+    pub(crate) combinations: BTreeSet<(usize, &'static str)>,
+    /// The marks of the current step.
+    reached: Vec<usize>,
     /// How often the timeline has injected each fault.
     pub(crate) injected: BTreeMap<&'static str, u64>,
     host: &'a dyn Running,
@@ -171,6 +188,7 @@ impl<'a, S: System> Driver<'a, S> {
         progress: &'a AtomicU64,
     ) -> Self {
         let seed = config.seed;
+        system.prepare(conditions);
         let has_tasks: bool =
             system.task_epoch().inspect(|epoch| host.start_tasks(*epoch)).is_some();
         let state = |process: ProcessId| {
@@ -179,6 +197,9 @@ impl<'a, S: System> Driver<'a, S> {
                 clock: Clock::draw(config.clocks, &mut rng),
                 timer_at: u64::MAX,
                 stuck: 0,
+                holds: timeline::Holds::default(),
+                must_restart: false,
+                kept: Vec::new(),
             }
         };
         let servers = (0..config.servers).map(|index| ServerState {
@@ -192,6 +213,7 @@ impl<'a, S: System> Driver<'a, S> {
             deferred: VecDeque::new(),
             cpu: cpu::Cpu::new(conditions.event_time),
             stopping: None,
+            wall_clock_error: 0,
         });
         let servers = servers.collect();
         let clients = (0..config.clients).map(|index| {
@@ -209,6 +231,12 @@ impl<'a, S: System> Driver<'a, S> {
                 || !conditions.link_bandwidths.is_empty(),
             send_queues: BTreeMap::new(),
             unfired: vec![0; conditions.timeline.len()],
+            lateness: vec![0; conditions.timeline.len()],
+            targets: vec![Vec::new(); conditions.timeline.len()],
+            armed: Vec::new(),
+            active: Vec::new(),
+            combinations: BTreeSet::new(),
+            reached: Vec::new(),
             injected: BTreeMap::new(),
             host,
             now: 0,
@@ -431,15 +459,24 @@ impl<'a, S: System> Driver<'a, S> {
     }
 
     fn is_up(&self, process: ProcessId) -> bool {
-        self.server_of(process).is_none_or(|index| self.servers[usize::from(index)].up)
+        self.client_holds(process).is_none_or(|holds| holds.down == 0)
+            && self.server_of(process).is_none_or(|index| self.servers[usize::from(index)].up)
     }
 
     fn defers(&self, process: ProcessId) -> bool {
-        self.server_of(process).is_some_and(|index| self.servers[usize::from(index)].paused)
+        self.client_holds(process).is_some_and(|holds| holds.paused > 0)
+            || self.server_of(process).is_some_and(|index| self.servers[usize::from(index)].paused)
+    }
+
+    fn client_holds(&self, process: ProcessId) -> Option<&timeline::Holds> {
+        let ProcessId::Client(index) = process else { return None };
+        Some(&self.clients.get(usize::from(index))?.0.holds)
     }
 
     fn defer(&mut self, process: ProcessId, event: Event) {
-        if let Some(index) = self.server_of(process) {
+        if self.client_holds(process).is_some_and(|holds| holds.paused > 0) {
+            self.process(process).kept.push(event);
+        } else if let Some(index) = self.server_of(process) {
             self.servers[usize::from(index)].deferred.push_back(event);
             self.schedule_cpu(index);
         }
@@ -517,12 +554,13 @@ impl<'a, S: System> Driver<'a, S> {
         result: Result<(Result<(), Violation>, Option<u64>), String>,
     ) {
         self.outbox.notes.clear();
-        let marks: u64 = self.system.as_mut().map_or(0, System::take_marks);
-        if marks != 0 {
-            self.on_marks(process, marks);
+        self.reached.clear();
+        self.system.iter_mut().for_each(|system| system.take_reached(&mut self.reached));
+        for index in 0..self.reached.len() {
+            self.on_mark(process, self.reached[index]);
         }
         if self.outbox.is_filmed() {
-            self.film_step(process, marks, !matches!(result, Ok((Ok(()), _))));
+            self.film_step(process, !matches!(result, Ok((Ok(()), _))));
         }
         match result {
             Ok((Ok(()), deadline)) => {
@@ -599,7 +637,8 @@ impl<'a, S: System> Driver<'a, S> {
 
     async fn liveness(&mut self) {
         let begin = self.now;
-        let limit = begin + self.config.liveness;
+        let allowance: u64 = self.system.as_ref().map_or(0, System::convergence_allowance);
+        let limit = begin + self.config.liveness + allowance;
         while self.violation.is_none() {
             self.run_until((self.now + PROBE_INTERVAL).min(limit)).await;
             let took = (self.now - begin) / 1_000_000;

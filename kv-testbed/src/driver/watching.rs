@@ -90,7 +90,7 @@ impl<S: System> Driver<'_, S> {
     }
 
     #[cold]
-    pub(super) fn film_step(&mut self, process: ProcessId, marks: u64, has_failed: bool) {
+    pub(super) fn film_step(&mut self, process: ProcessId, has_failed: bool) {
         let Some(film) = &mut self.outbox.tracer.film else { return };
         let parts = match process {
             // After a panic, a machine may be in no state to be asked.
@@ -100,8 +100,7 @@ impl<S: System> Driver<'_, S> {
             ProcessId::Client(_) => None,
         };
         film.on_step(self.now, process, &self.outbox.sends, parts.unwrap_or_default());
-        let reached = S::MARKS.iter().enumerate().filter(|(number, _)| marks >> number & 1 == 1);
-        reached.for_each(|(_, mark)| film.on_mark(self.now, process, mark));
+        self.reached.iter().for_each(|mark| film.on_mark(self.now, process, S::MARKS[*mark]));
         if has_failed {
             film.on_violation(self.now, process);
         }

@@ -94,6 +94,8 @@ pub(crate) enum Action {
     Delay(Links, u64),
     Hasten(Links, u64),
     Rot(u16),
+    /// Empties the disk of a server that is down.
+    Wipe(u16),
     /// Takes a copy of a disk.
     Copy(u16),
     /// Puts that copy on the disk of a server that is down.
@@ -136,7 +138,7 @@ impl Action {
             Crash(it) | Restart(it) | Pause(it) | Resume(it) | Rot(it) | Copy(it) | Restore(it) => {
                 Some(*it)
             }
-            StartForeign(server) | Exit(server) => Some(*server),
+            StartForeign(server) | Exit(server) | Wipe(server) => Some(*server),
             Fill(it) | MakeRoom(it) | Misapply(it) | FailSync(it) | Freeze(it) => Some(*it),
             Slow(it, _) | Quicken(it, _) | Drift(it, _) | Thaw(it, _) | Leap(it, _) => Some(*it),
             Cut(_)

@@ -14,6 +14,7 @@
 //! operation `1.25 c3 96` is one of the third client, drawn at place 96 of its stream. A client with several
 //! concurrent activities, such as connections, adds the number of the *lane*.
 
+mod steps;
 mod words;
 
 use std::collections::{BTreeMap, VecDeque};

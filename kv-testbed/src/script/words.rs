@@ -169,7 +169,7 @@ fn action_in_words(action: &Action) -> String {
         Action::Draws([disks, links]) => format!("draws {disks} {links}"),
         Action::Tell(FaultEvent { edge: FaultEdge::Ends, .. }) => "end".into(),
         Action::Tell(_) => "again".into(),
-        Action::Exit(_) => unreachable!("only timelines stop servers, and they are not recorded"),
+        Action::Exit(_) | Action::Wipe(_) => unreachable!("timelines are not recorded"),
         Action::RecordDraws { .. } => unreachable!("a script has the draws themselves"),
     }
 }

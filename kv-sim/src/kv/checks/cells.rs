@@ -22,18 +22,23 @@ use crate::kv::system::KvSystem;
 pub(in crate::kv) use observer::Observer;
 
 /// All cells, once each is equal on its homes and nowhere else, and has neither tombstones nor an expiry.
-pub(in crate::kv) fn converged(world: &World<'_, KvSystem>) -> Result<BTreeMap<Key, Cell>, String> {
+pub(in crate::kv) fn converged(
+    world: &World<'_, KvSystem>,
+    has_set_clocks: bool,
+) -> Result<BTreeMap<Key, Cell>, String> {
     let map = newest_map(world).ok_or("no server has the shard map")?;
     let members = || {
         replicas(world)
             .map(|(_, it)| (it.node().identity().node, it))
             .filter(|it| map.member(it.0).is_some())
     };
-    let soon = true_time(world.now() + WRONG_BY.as_nanos() as u64 / 2).millis();
+    // A wrong clock delays an expiry by its error, which a timeline can choose freely.
+    let patience = if has_set_clocks { std::time::Duration::from_secs(10) } else { WRONG_BY / 2 };
+    let soon = true_time(world.now() + patience.as_nanos() as u64).millis();
     for (node, replica) in members() {
         let it = replica.node().local_summary();
         if it.stray_count > 0 || it.due_round.is_some() || it.due_ms.is_some_and(|due| due < soon) {
-            return Err(format!("{node} has not finished its cleanup: {it:?}"));
+            return Err(format!("{node} has not finished its cleanup of eventual keys"));
         }
     }
     let mut copies: BTreeMap<Key, (Cell, Vec<NodeId>)> = BTreeMap::new();

@@ -55,6 +55,8 @@ pub(in crate::kv) struct Invariants {
     crashes: SortedMap<ProcessId, u32>,
     /// The life of the data directory with which each node took part.
     incarnations: SortedMap<NodeId, Incarnation>,
+    /// The nodes whose id is not the name of their server.
+    renamed: SortedMap<NodeId, ProcessId>,
     /// Replicas that were made to apply entries that are not in their logs, and still hold them.
     misapplied: BTreeSet<(ProcessId, ShardId)>,
     /// Number of times that this was done, and that it was found.
@@ -185,13 +187,29 @@ impl Invariants {
             | Event::LevelRaised { .. }
             | Event::ReplicaRemoved { .. }
             | Event::PeerChanged { .. }
+            | Event::LeaderUnresponsive { .. }
             | Event::FrameIgnored { .. } => Ok(()),
         }
+    }
+
+    /// Explains the node ids in a message that are not the names of their servers, as in the trace and the lanes.
+    pub(in crate::kv) fn legend(&self, message: &str) -> String {
+        let is_named = |id: &NodeId| {
+            let mut words = message.split(|letter: char| !letter.is_alphanumeric());
+            words.any(|word| word == id.to_string()) || message.contains(&format!("{id:?}"))
+        };
+        let named = self.renamed.iter().filter(|(id, _)| is_named(id));
+        named
+            .map(|(id, server)| format!("; the node with id {id} ran on server {server}"))
+            .collect()
     }
 
     /// An id belongs to one data directory: a wiped disk begins a new one.
     fn check_incarnation(&mut self, server: ProcessId, node: &Node) -> Result<(), Violation> {
         let (id, incarnation) = (node.identity().node, node.identity().incarnation);
+        if server.server().is_some_and(|index| u64::from(index) + 1 != id.0) {
+            self.renamed.insert(id, server);
+        }
         let first = *self.incarnations.entry(id).or_insert(incarnation);
         if first == incarnation {
             return Ok(());

@@ -109,10 +109,13 @@ pub(in crate::kv) fn durability(
 }
 
 /// Returns true if all clients were served once nothing is broken.
-pub(in crate::kv) fn served(world: &World<'_, KvSystem>) -> Result<(), String> {
-    // The operator who finalizes the upgrade is the last client, and waits for all nodes to run the new release.
-    let count: usize = world.clients().count() - usize::from(has_old_release(world));
-    match world.clients().take(count).find(|(_, caller)| !caller.is_done()) {
+pub(in crate::kv) fn served(
+    world: &World<'_, KvSystem>,
+    upgrader: Option<ProcessId>,
+) -> Result<(), String> {
+    // The operator who finalizes the upgrade waits for all nodes to run the new release.
+    let excused: Option<ProcessId> = upgrader.filter(|_| has_old_release(world));
+    match world.clients().find(|(client, caller)| !caller.is_done() && Some(*client) != excused) {
         Some((client, caller)) => Err(format!("{client} still waits for {}", caller.waits_for())),
         None => Ok(()),
     }

@@ -28,6 +28,7 @@ impl Changes {
                 self.returned += u64::from(returned);
             }
             OperatorEvent::Refused => self.refused += 1,
+            OperatorEvent::Forced(_) => {}
         }
     }
 
@@ -55,7 +56,9 @@ impl Changes {
         );
         let is_missing = plan.kinds.iter().any(|kind| self.count(*kind) == 0);
         let is_short = plan.changes.is_some_and(|changes| self.sum() < u64::from(changes));
-        match is_missing || is_short || moves < plan.moves_min {
+        // A timeline may exist to show that a change is rejected.
+        let is_drawn: bool = plan.changes != Some(0);
+        match is_drawn && (is_missing || is_short || moves < plan.moves_min) {
             true => Check::invalid(
                 name,
                 format!(
@@ -86,7 +89,10 @@ pub(in crate::kv) fn newest_map<'a>(world: &'a World<'_, KvSystem>) -> Option<&'
 pub(in crate::kv) fn settled(world: &World<'_, KvSystem>) -> Result<(), String> {
     let map = newest_map(world).ok_or("no server has the shard map")?;
     if let Some(entry) = map.shards.iter().find(|entry| !entry.is_settled_on(&entry.goal)) {
-        return Err(format!("{} still moves: {entry:?}", entry.shard));
+        return Err(format!(
+            "{} still moves from {:?} to {:?}",
+            entry.shard, entry.voters, entry.goal
+        ));
     }
     if let Some(member) = map.members.iter().find(|it| it.state == MemberState::Leaving) {
         return Err(format!("{} has not left", member.id));

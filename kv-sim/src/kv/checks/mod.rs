@@ -1,9 +1,11 @@
 //! The checks that run after each step and at the end of a run.
 
 pub(super) mod admission;
+pub(super) mod allowances;
 pub(super) mod availability;
 pub(super) mod cells;
 pub(super) mod clock_part;
+pub(super) mod conflicts;
 pub(super) mod diagnosis;
 pub(super) mod disturbances;
 pub(super) mod invariants;

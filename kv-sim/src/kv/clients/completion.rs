@@ -1,6 +1,6 @@
 //! Classifies the results of calls for the service metrics.
 
-use kv_core::client::CallError;
+use kv_core::client::{Call, CallError, TxnOp};
 
 use crate::engine::Completion;
 
@@ -13,5 +13,15 @@ pub(crate) fn of<T>(result: &Result<T, CallError>) -> Completion {
             | CallError::AdminUnknown,
         ) => Completion::Unknown,
         Err(_) => Completion::Failed,
+    }
+}
+
+/// Returns true if a call may change keys.
+pub(crate) fn is_write(call: &Call) -> bool {
+    match call {
+        Call::Write(_) | Call::WriteBatch { .. } | Call::Txn { op: TxnOp::Commit, .. } => true,
+        Call::Run { op, .. } => op.is_update(),
+        Call::Eventual(subject, _) => subject.is_update(),
+        _ => false,
     }
 }

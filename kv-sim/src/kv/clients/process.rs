@@ -67,7 +67,9 @@ impl Setup {
         Self {
             timeout: Duration::from_nanos(scenario.workload.operation_timeout),
             attempt_timeout: Duration::from_secs(1),
-            endpoint_count: scenario.cluster.nodes,
+            // If all nodes that a client knows can leave, it needs the others too, as a DNS name would give them.
+            endpoint_count: scenario.cluster.nodes
+                + scenario.membership().map_or(0, |_| scenario.cluster.spares),
             settles: true,
             relays: false,
             sends_hints: true,
@@ -147,6 +149,7 @@ impl Setup {
             raw_replies: BTreeMap::new(),
             uncounted: None,
             frontend: None,
+            may_crash: false,
             was_refused: false,
             deadlock_count: 0,
         });
@@ -210,6 +213,8 @@ pub(crate) struct Process {
     /// so that the size of a shrunk run does not include setup, polling and the reads of the checks.
     pub(super) uncounted: Option<u64>,
     pub(crate) frontend: Option<Frontend>,
+    /// True while the model can do without the outcome of the current operation.
+    may_crash: bool,
     was_refused: bool,
     /// The calls that were aborted as the victim of a deadlock, including those that a library has retried.
     pub(crate) deadlock_count: u64,
@@ -238,6 +243,7 @@ impl Process {
     /// Decides whether the operation that begins now crashes. It takes nothing from the operation's random stream, but
     /// follows from it, so the same operations crash when others are shrunk away.
     pub(crate) fn plan_crash(&mut self, stream: &Rng) {
+        self.may_crash = self.setup.crash_rate > 0;
         if self.setup.crash_rate > 0 && !self.line.is_down() {
             let mut rng = Rng::fork(stream.clone().next_u64(), "crash", 0);
             let crashes: bool = rng.chance(self.setup.crash_rate);
@@ -247,14 +253,15 @@ impl Process {
 
     /// Cancels a crash that is planned but has not happened.
     pub(super) fn cancel_crash(&mut self) {
+        self.may_crash = false;
         self.line.sends_left.take_if(|left| *left > 0);
     }
 
     /// Accounts for a call that began at the true time `start`.
-    pub(super) fn on_completion(&mut self, start: u64, completion: Completion) {
+    pub(super) fn on_completion(&mut self, start: u64, completion: Completion, is_write: bool) {
         self.was_refused |= self.is_last_work() && completion != Completion::Ok;
         if self.setup.measures_calls {
-            self.out.measure_operation(start, completion);
+            self.out.measure(start, completion, is_write);
         }
         if self.setup.counts_calls && self.uncounted != Some(0) {
             self.uncounted = self.uncounted.map(|count| count - 1);
@@ -278,13 +285,14 @@ impl Process {
         let is_refused: bool = matches!(reply, ClientReply::Refused(_));
         let completion: Completion = if is_refused { Completion::Failed } else { Completion::Ok };
         self.log.end(&mut self.out, correlation - RAW_FIRST, completion, &reply);
-        self.on_completion(start, completion);
+        self.on_completion(start, completion, false);
         self.raw_replies.insert(correlation, reply);
     }
 
     fn on_input(&mut self, now: Instant, input: Input, is_restart: bool) {
         self.runner.now = now;
-        if is_restart {
+        // A client that may not crash now has merely lost its messages.
+        if is_restart && (self.may_crash || self.setup.part_of.is_some()) {
             self.line.sends_left = Some(0);
         } else if let Input::Phase(Phase::Liveness) = input {
             self.quiet_until = Some(now + self.quiet);

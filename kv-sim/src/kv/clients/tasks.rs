@@ -17,7 +17,7 @@ use std::any::Any;
 use std::ops::Deref;
 use std::time::Duration;
 
-use kv_core::client::{Call, CallError, TxnHandle, TxnOptions};
+use kv_core::client::{Answer, Call, CallError, TxnHandle, TxnOptions};
 use kv_core::id::Timestamp;
 use kv_core::op::{Value, WriteOp};
 use kv_core::time::Instant;
@@ -58,12 +58,14 @@ impl Store {
     }
 
     /// The deadline of a call that starts now. The final requests must succeed, however short the scenario's timeout
-    /// is: on a slow network, a transaction that reads all keys takes seconds.
+    /// is: on a slow network, a transaction that reads all keys takes minutes. So each retry gets twice the time.
     pub(crate) fn deadline(&self) -> Instant {
         const FINAL_TIMEOUT_MIN: Duration = Duration::from_secs(5);
         self.with(|process| {
-            let least: Duration =
-                if process.is_last_work() { FINAL_TIMEOUT_MIN } else { Duration::ZERO };
+            let now: Instant = process.runner().now;
+            let began: Option<Instant> = process.quiet_until.filter(|end| *end <= now);
+            let least =
+                began.map_or(Duration::ZERO, |at| FINAL_TIMEOUT_MIN.max(now.saturating_since(at)));
             process.runner().now + process.setup.timeout.max(least)
         })
     }
@@ -79,10 +81,11 @@ impl Store {
             let tracks_keys: bool = process.setup.counts_calls;
             (process.log.begin(&mut process.out, &call, tracks_keys), process.out.true_time())
         });
+        let is_write: bool = completion::is_write(&call);
         let (pending, mut open) = (self.0.call(call), OpenCall(self, Some(id)));
         async move {
             let result: CallResult = pending.await;
-            open.end(start, &result);
+            open.end((start, is_write), &result);
             result
         }
     }
@@ -148,8 +151,8 @@ impl Store {
     }
 
     /// Adds an operation of several calls to the service metrics. It began at this [`true_time`].
-    pub(crate) fn measure(&self, start: Duration, completion: Completion) {
-        self.with(|process| process.out.measure_operation(start.as_nanos() as u64, completion));
+    pub(crate) fn measure(&self, start: Duration, completion: Completion, is_write: bool) {
+        self.with(|process| process.out.measure(start.as_nanos() as u64, completion, is_write));
     }
 }
 
@@ -198,7 +201,7 @@ impl kv_task::Store for Store {
 struct OpenCall<'a>(&'a Store, Option<u64>);
 
 impl OpenCall<'_> {
-    fn end(&mut self, start: u64, result: &CallResult) {
+    fn end(&mut self, (start, is_write): (u64, bool), result: &CallResult) {
         let (id, completion) = (self.1.take().expect("a call ends once"), completion::of(result));
         self.0.with(|process| {
             match result {
@@ -209,7 +212,8 @@ impl OpenCall<'_> {
             }
             let is_victim = matches!(result, Err(CallError::Aborted(AbortReason::Deadlock { .. })));
             process.deadlock_count += u64::from(is_victim);
-            process.on_completion(start, completion);
+            let has_only_read = matches!(result, Ok(Answer::Committed { commit_ts: None }));
+            process.on_completion(start, completion, is_write && !has_only_read);
         });
     }
 }

@@ -18,11 +18,8 @@ use crate::kv::checks::timeline::Timeline;
 use crate::kv::clients::application::Application;
 use crate::kv::clients::caller::Caller;
 use crate::kv::clients::history_file::Checkable;
+pub(crate) use crate::scenario::OUT_OF_BUDGET;
 use crate::scenario::{Scenario, WorkloadKind};
-
-/// Reason for a missing verdict of a checker, and the remedy.
-pub(crate) const OUT_OF_BUDGET: &str =
-    "the search ran out of its budget: lower `workload.clients` or `workload.rate_per_client`";
 
 /// A kind with any number of keys, whose clients can crash.
 pub(crate) const fn crashing(name: &'static str, keys: u64) -> WorkloadKind {
@@ -102,6 +99,9 @@ pub(crate) trait History: Debug + Send + Sync {
 
     /// Records an event of a server.
     fn on_node_event(&mut self, _server: ProcessId, _event: &Event) {}
+
+    /// Records that an operator removes a node even if it is unreachable.
+    fn on_forced_removal(&mut self, _node: kv_core::id::NodeId) {}
 
     /// Records the last timestamp that a server has issued, after each of its steps.
     fn on_issued(&mut self, _now: u64, _last: Timestamp) {}

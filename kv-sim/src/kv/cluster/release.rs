@@ -82,6 +82,11 @@ impl Releases {
         if boot.restart_count == 0 || goes_back() { self.before } else { Release::NEWEST }
     }
 
+    /// Returns true if a server still runs the earlier release.
+    pub(in crate::kv) fn is_outdated(&self, server: ProcessId) -> bool {
+        self.version_of(server) < VERSION_NEWEST
+    }
+
     /// Notes what a server runs from now on.
     pub(in crate::kv) fn set(&self, server: ProcessId, release: Release) {
         if let ProcessId::Server(index) = server {

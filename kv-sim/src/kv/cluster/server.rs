@@ -12,6 +12,7 @@
 use std::collections::BTreeMap;
 use std::mem;
 use std::sync::Arc;
+use std::sync::atomic::AtomicI64;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -95,6 +96,7 @@ pub(in crate::kv) struct Settings {
     pub(in crate::kv) is_observed: bool,
     /// The wall time at which the server's clock shows zero.
     pub(in crate::kv) unix_epoch: Duration,
+    pub(in crate::kv) clock_error: Arc<AtomicI64>,
     /// Set if a workload moves the wall clocks.
     pub(in crate::kv) calendar: Option<Calendar>,
     pub(in crate::kv) cluster: Cluster,
@@ -190,6 +192,7 @@ impl Settings {
         let seed = fork_seed(self.seed, "life", life);
         let wall_clock = WallClock {
             epoch: self.unix_epoch,
+            error: Arc::clone(&self.clock_error),
             calendar: self.calendar.clone().map(|it| (it, self.server)),
         };
         let start = Start { seed, now, unix_time: wall_clock.at(now) };

@@ -1,11 +1,13 @@
 //! The true time of a run, and the wall clocks of the servers.
 
+use std::sync::Arc;
+use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Duration;
 
 use kv_core::id::Timestamp;
 use kv_core::time::Instant;
 
-use crate::engine::{Boot, FaultKind, ProcessId};
+use crate::engine::{Boot, FaultKind, FaultSpec, ProcessId};
 use crate::kv::cluster::calendar::Calendar;
 use crate::scenario::Scenario;
 
@@ -19,12 +21,16 @@ pub(in crate::kv) const WRONG_BY: Duration = Duration::from_secs(3_600);
 pub(in crate::kv) struct WallClock {
     /// What it shows when the server's monotonic clock shows zero.
     pub(in crate::kv) epoch: Duration,
+    /// The nanoseconds by which the timeline has set it ahead.
+    pub(in crate::kv) error: Arc<AtomicI64>,
     pub(in crate::kv) calendar: Option<(Calendar, ProcessId)>,
 }
 
 impl WallClock {
     pub(in crate::kv) fn at(&self, now: Instant) -> Duration {
-        let plain: Duration = self.epoch + now.saturating_since(Instant::ZERO);
+        let nanos: u64 = self.epoch.as_nanos() as u64 + now.as_nanos();
+        let plain =
+            Duration::from_nanos(nanos.saturating_add_signed(self.error.load(Ordering::Relaxed)));
         self.calendar
             .as_ref()
             .map_or(plain, |(calendar, server)| calendar.wall_time(*server, plain))
@@ -49,8 +55,15 @@ pub(in crate::kv) fn draw_wrong_clock(count: u16, seed: u64) -> (ProcessId, Dura
 
 /// The wall time at which the clock of a server shows zero.
 pub(in crate::kv) fn unix_epoch(scenario: &Scenario, boot: &Boot) -> Duration {
+    // A timeline, whose faults are declared with the length of the run as their interval, sets the clocks itself.
+    let is_random = |fault: &FaultSpec| match *fault {
+        FaultSpec::ClockDrift { interval, .. }
+        | FaultSpec::ClockFreeze { interval, .. }
+        | FaultSpec::ClockJump { interval, .. } => interval != scenario.safety,
+        _ => false,
+    };
     match scenario.is_eventual()
-        && has_wrong_clocks(scenario)
+        && scenario.faults.iter().any(is_random)
         && boot.process == ProcessId::Server(0)
     {
         true if boot.seed.is_multiple_of(3) => UNIX_EPOCH - WRONG_BY,

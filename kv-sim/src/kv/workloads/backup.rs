@@ -197,7 +197,7 @@ impl Recorder {
         keys.into_iter().filter_map(|(key, value)| Some((key.clone(), value.clone()?))).collect()
     }
 
-    fn check(&self, retention: Duration) -> Check {
+    fn check(&self, retention: Duration, full_since: Option<u64>) -> Check {
         let name = "backups";
         if self.operations.unknown > 0 {
             return Check::invalid(name, "an operation has no outcome");
@@ -214,6 +214,8 @@ impl Recorder {
                         "a snapshot hold expired: lower `cluster.retention_seconds`",
                     );
                 }
+                // A full disk releases all snapshots.
+                Some(_) if full_since.is_some_and(|since| since <= *ended) => {}
                 Some(error) => {
                     return Check::fail(name, dated(*ended, format!("after {taken:?}: {error}")));
                 }
@@ -270,9 +272,11 @@ impl History for Recorder {
         is_wrong.then(|| "the stored keys do not match the committed batches".into())
     }
 
-    fn judge(&self, scenario: &Scenario, _timeline: &Timeline, is_complete: bool) -> Vec<Check> {
+    fn judge(&self, scenario: &Scenario, timeline: &Timeline, is_complete: bool) -> Vec<Check> {
+        let full_since: Option<u64> =
+            timeline.episodes(crate::engine::FaultKind::DiskFull).map(|it| it.begin).min();
         vec![match is_complete {
-            true => self.check(Duration::from_nanos(scenario.cluster.retention)),
+            true => self.check(Duration::from_nanos(scenario.cluster.retention), full_since),
             false => Check::skipped("backups", "the run ended before this check"),
         }]
     }

@@ -78,6 +78,10 @@ async fn run(store: Store, scenario: Scenario, share: Share, mut rng: Rng) {
         leases: leases.clone(),
         rng: Rng::fork(rng.below(u64::MAX), "probes", 0),
         has_faults: !scenario.faults.is_empty(),
+        has_full_disks: scenario
+            .faults
+            .iter()
+            .any(|it| it.kind() == crate::engine::FaultKind::DiskFull),
     });
     let mut client = Client {
         leases: leases.clone(),

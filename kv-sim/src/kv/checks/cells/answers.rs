@@ -41,6 +41,22 @@ pub(super) struct Open {
     pub(super) page_ms: u64,
 }
 
+impl std::fmt::Display for Open {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let verb = if self.write.is_some() { "write" } else { "read" };
+        write!(
+            f,
+            "the {verb} of {:?}, which arrived while it reached {:?}",
+            self.key().bytes,
+            self.reached
+        )?;
+        match self.fillers.is_empty() {
+            true => Ok(()),
+            false => write!(f, " and awaited keys from {:?}", self.fillers),
+        }
+    }
+}
+
 impl Open {
     pub(super) fn key(&self) -> &Key {
         self.subject.key()
@@ -209,7 +225,7 @@ impl Observer {
         };
         let check: &str = if open.write.is_some() { "eventual-writes" } else { "eventual-reads" };
         self.verdicts
-            .judge(check, is_right, || format!("{} rejects {open:?} with {refusal:?}", self.me));
+            .judge(check, is_right, || format!("{} rejects {open} with {refusal:?}", self.me));
     }
 
     /// Quorums overlap because they consist of homes while these are within reach.
@@ -232,7 +248,7 @@ impl Observer {
             holds &= open.write.is_some() || open.fillers.iter().all(is_heard);
         }
         self.verdicts.judge("eventual-quorums", holds, || {
-            format!("{} accepts {nodes:?} as a quorum for {open:?}", self.me)
+            format!("{} accepts {nodes:?} as a quorum for {open}", self.me)
         });
     }
 
@@ -248,7 +264,7 @@ impl Observer {
         };
         self.verdicts.judge("eventual-durable", open.written.as_ref().is_some_and(is_held), || {
             format!(
-                "{} responds with {served:?} before it is durable on those nodes: {open:?}",
+                "{} responds with {served:?} before it is durable on those nodes: {open}",
                 self.me
             )
         });
@@ -265,7 +281,7 @@ impl Observer {
         let holds: bool = (first..=last)
             .any(|horizon| open.any_join(nodes, (&State::default(), horizon), &is_right));
         self.verdicts.judge("eventual-reads", holds, || {
-            format!("{} reads {effect:?} from {nodes:?} for {open:?}", self.me)
+            format!("{} reads {effect:?} from {nodes:?} for {open}", self.me)
         });
 
         // The cells that were read are known only if none has changed meanwhile.
@@ -332,7 +348,7 @@ impl Observer {
         self.verdicts.judge(
             "eventual-listings",
             is_whole && told == expected && told.len() <= limit.rows as usize,
-            || format!("{} lists {told:?} and has {expected:?} for {open:?}", self.me),
+            || format!("{} lists {told:?} and has {expected:?} for {open}", self.me),
         );
     }
 }

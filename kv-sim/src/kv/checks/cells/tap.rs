@@ -48,7 +48,8 @@ pub(crate) struct Traffic {
 pub(crate) struct Tap {
     seen: Vec<Seen>,
     open: Vec<RequestHandle>,
-    has_started: bool,
+    /// The node's id, once it has started.
+    me: Option<NodeId>,
     has_new_map: bool,
 }
 
@@ -66,7 +67,8 @@ impl Tap {
                 self.open.push(*handle);
                 self.seen.push(Seen::Request(*handle, request.clone()));
             }
-            Arrival::Input(Input::Receive(frame)) => {
+            // A node ignores the frames for the one that had its address before.
+            Arrival::Input(Input::Receive(frame)) if self.me.is_none_or(|me| me == frame.to) => {
                 self.seen
                     .extend(messages(frame).map(|message| Seen::Received(frame.from, message)));
             }
@@ -126,7 +128,7 @@ impl Tap {
     /// Ends a step.
     pub(crate) fn flush(&mut self, node: &Node, clock: Instant, out: &mut Outbox<Note>) {
         let start: Option<u64> =
-            (!mem::replace(&mut self.has_started, true)).then(|| node.identity().life);
+            self.me.replace(node.identity().node).is_none().then(|| node.identity().life);
         if mem::take(&mut self.has_new_map) {
             let removed = node.map().into_iter().flat_map(|map| &map.removed);
             self.seen.extend(removed.map(|member| Seen::Stranger(member.id)));

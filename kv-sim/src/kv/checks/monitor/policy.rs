@@ -60,8 +60,8 @@ impl Policy {
 
     /// Failpoints tell which steps have made a decision, so that all others cost nothing.
     pub(super) fn after_step(&mut self, (now, node): (Instant, &Node), logs: &mut Logs) -> Verdict {
-        let reached: u64 = marks::take_since_last_step();
-        let has_reached = |mark: Mark| reached >> mark as u8 & 1 == 1;
+        let reached: Vec<usize> = marks::take_since_last_step();
+        let has_reached = |mark: Mark| reached.contains(&(mark as usize));
         // Among several requests it is unknown which one was accepted.
         if let [Some(change)] = std::mem::take(&mut self.changes)[..]
             && has_reached(Mark::MembersProposed)

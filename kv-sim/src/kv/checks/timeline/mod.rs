@@ -14,6 +14,7 @@ use kv_core::ring;
 use kv_core::tables::SortedMap;
 
 use crate::engine::{FaultEdge, FaultEvent, FaultKind, Measures, ProcessId};
+use crate::kv::checks::allowances::Allowances;
 use crate::kv::checks::disturbances::Disturbances;
 use crate::kv::cluster::disks::FullDisks;
 use crate::scenario::Scenario;
@@ -79,6 +80,7 @@ pub(crate) struct Timeline {
     out: BTreeMap<u64, BTreeSet<ShardId>>,
     heal: Option<Heal>,
     pub(crate) full_disks: FullDisks,
+    pub(crate) allowances: Allowances,
     /// Times from a heal to the first write of a shard.
     first_writes: Vec<u64>,
 }
@@ -99,6 +101,7 @@ impl Timeline {
             out: BTreeMap::new(),
             heal: None,
             full_disks: FullDisks::default(),
+            allowances: Allowances::new(scenario),
             first_writes: Vec::new(),
         }
     }
@@ -224,7 +227,18 @@ impl Timeline {
         self.episodes.iter().filter(move |episode| episode.kind == kind)
     }
 
-    /// The same without those that overlap another one of the kind.
+    /// The latest true time from which every clock has counted at least the time from `since` to `now`.
+    pub(in crate::kv) fn on_stopped_clocks(&self, since: u64, now: u64) -> u64 {
+        let mut frozen: Vec<&Episode> = self.episodes(FaultKind::ClockFreeze).collect();
+        frozen.retain(|it| it.begin < now);
+        frozen.sort_by_key(|it| std::cmp::Reverse(it.end));
+        frozen.iter().fold(since, |since, it| match it.end > since {
+            true => since.saturating_sub(it.end.min(now) - it.begin),
+            false => since,
+        })
+    }
+
+    /// The faults of a kind, without those that overlap another one of it.
     pub(in crate::kv) fn lone_episodes(&self, kind: FaultKind) -> impl Iterator<Item = &Episode> {
         let is_alone = move |it: &&Episode| {
             self.episodes(kind).filter(|other| it.overlaps(other)).count() == 1

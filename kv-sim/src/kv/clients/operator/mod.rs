@@ -13,6 +13,7 @@
 //! the disks of members, which it then has to replace. Between its steps it makes [`blunders`].
 
 mod blunders;
+mod orders;
 
 use std::time::Duration;
 
@@ -33,6 +34,7 @@ use crate::kv::cluster::server::Order;
 use crate::kv::note::{Note, OperatorEvent};
 use crate::scenario::Scenario;
 use blunders::Blunder;
+pub(in crate::kv) use orders::Orders;
 
 /// Interval at which orders and requests are repeated, and the map is read, during a change.
 const POLL_INTERVAL: Duration = Duration::from_millis(300);
@@ -42,7 +44,6 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 /// An operator.
 struct Operator {
     store: Store,
-    plan: Membership,
     is_careless: bool,
     /// All servers, members or not.
     servers: Vec<ProcessId>,
@@ -81,30 +82,33 @@ struct Joining {
 }
 
 pub(in crate::kv) fn spawn(scenario: &Scenario, plan: &Membership, boot: &Boot) -> Box<dyn Caller> {
-    let count: u16 = scenario.cluster.nodes + scenario.cluster.spares;
     Setup::operator(scenario, CALL_TIMEOUT).spawn(scenario, boot, |store| {
-        let operator = Operator {
+        let is_careless: bool = scenario.is_operator_careless;
+        Operator { is_careless, ..Operator::new(store, scenario, boot) }.run(plan.clone())
+    })
+}
+
+impl Operator {
+    fn new(store: Store, scenario: &Scenario, boot: &Boot) -> Self {
+        let count: u16 = scenario.cluster.nodes + scenario.cluster.spares;
+        Self {
             store,
-            plan: plan.clone(),
-            is_careless: scenario.is_operator_careless,
+            is_careless: false,
             servers: (0..count).map(ProcessId::Server).collect(),
             rng: Rng::fork(boot.seed, "operator", 0),
             map: None,
             former: Vec::new(),
             order_count: 0,
             done: Vec::new(),
-        };
-        operator.run()
-    })
-}
+        }
+    }
 
-impl Operator {
-    async fn run(mut self) {
-        while self.plan.changes.is_none_or(|most| self.done.len() < most as usize)
-            && self.store.next_operation(self.rng.around(self.plan.interval), &mut self.rng).await
+    async fn run(mut self, plan: Membership) {
+        while plan.changes.is_none_or(|most| self.done.len() < most as usize)
+            && self.store.next_operation(self.rng.around(plan.interval), &mut self.rng).await
         {
             while !self.read_map().await && !self.store.is_final() {}
-            if let Some(task) = self.choose().filter(|_| !self.store.is_final()) {
+            if let Some(task) = self.choose(&plan).filter(|_| !self.store.is_final()) {
                 self.carry_out(task).await;
             }
         }
@@ -112,6 +116,9 @@ impl Operator {
 
     /// Returns when the change is complete or refused.
     async fn carry_out(&mut self, mut task: Task) {
+        if let Some(node) = task.leaving.filter(|_| task.is_forced) {
+            self.note(OperatorEvent::Forced(node));
+        }
         loop {
             let next_poll: Instant = self.store.now() + POLL_INTERVAL;
             if let Some(Joining { server, order, id: None, .. }) = &task.joining {
@@ -132,6 +139,10 @@ impl Operator {
                 && let Some(map) = &self.map
             {
                 task.look_for(map);
+                // A node that has died while leaving needs the command again, as the manual says.
+                let address = task.leaving.and_then(|id| map.address(id));
+                let is_wiped = address.map(server_at) == task.joining.as_ref().map(|it| it.server);
+                task.is_decided &= address.is_none() || !is_wiped || map.is_moving();
                 if task.is_complete(map) {
                     let returned: bool = task.joining.is_some_and(|joining| joining.returned);
                     self.note(OperatorEvent::Changed { change: task.change, returned });
@@ -170,20 +181,24 @@ impl Operator {
         true
     }
 
+    /// The servers that are not members.
+    fn free_servers(&self) -> Vec<ProcessId> {
+        let members = || self.map.iter().flat_map(|map| &map.members);
+        let is_free = |server: &ProcessId| !members().any(|it| server_at(&it.address) == *server);
+        self.servers.iter().copied().filter(is_free).collect()
+    }
+
     /// Draws a possible change: first a kind that was never done, then any.
-    fn choose(&mut self) -> Option<Task> {
-        let map = self.map.as_ref()?;
-        let is_free =
-            |server: &&ProcessId| !map.members.iter().any(|it| server_at(&it.address) == **server);
-        let free: Vec<ProcessId> = self.servers.iter().filter(is_free).copied().collect();
+    fn choose(&mut self, plan: &Membership) -> Option<Task> {
+        let (map, free): (&ClusterMap, Vec<ProcessId>) = (self.map.as_ref()?, self.free_servers());
         let active: Vec<NodeId> = map.active().collect();
-        let (nodes_min, nodes_max) = (self.plan.nodes_min.into(), self.plan.nodes_max.into());
+        let (nodes_min, nodes_max) = (plan.nodes_min.into(), plan.nodes_max.into());
         let can_be = |change: &MemberChange| match change {
             MemberChange::Add => active.len() < nodes_max && !free.is_empty(),
             MemberChange::Remove => active.len() > nodes_min,
             MemberChange::Replace => !free.is_empty(),
         };
-        let possible: Vec<_> = self.plan.kinds.iter().copied().filter(can_be).collect();
+        let possible: Vec<_> = plan.kinds.iter().copied().filter(can_be).collect();
         let is_new = |change: &MemberChange| !self.done.contains(change);
         let new: Vec<_> = possible.iter().copied().filter(is_new).collect();
         let choices: Vec<MemberChange> = match (active.len() > nodes_max, new.is_empty()) {

@@ -155,7 +155,11 @@ impl Transactions {
             TxnEnd::Unknown => Completion::Unknown,
         };
         self.process += u64::from(completion == Completion::Unknown) * self.share.client_count;
-        store.measure(start, completion);
+        store.measure(
+            start,
+            completion,
+            transaction.ops.iter().any(|op| !op.is_read()) && !transaction.rolls_back,
+        );
         tell(Some(end));
         (completion == Completion::Ok, may_retry)
     }

@@ -6,7 +6,8 @@
 use std::time::Duration;
 
 use kv_core::access::{AccessChange, AccessView, Caller, Login, PasswordHash, login_token_name};
-use kv_core::client::Call;
+use kv_core::client::{Answer, Call};
+use kv_core::cluster::ClusterMap;
 use kv_core::op::{Key, Value, WriteOp};
 use kv_core::time::Instant;
 use kv_task::{CallResult, Store as _};
@@ -69,6 +70,7 @@ impl Workload for Tokens {
 
 async fn round(store: &Store, name: String, scenario: &Scenario, rng: &mut Rng) {
     let (requested, backs_up): (Instant, bool) = (store.now(), rng.chance(700_000));
+    let members: Option<ClusterMap> = newest_map(store, scenario).await;
     let (saved, ttl_ms): (String, u64) = (login_token_name(&[1; 32]), TTL.as_millis() as u64);
     for change in [
         AccessChange::AddRole(name.clone()),
@@ -101,21 +103,42 @@ async fn round(store: &Store, name: String, scenario: &Scenario, rng: &mut Rng) 
             _ => (status(rng), true),
         };
         let has_expired: bool = store.now() > issued + TTL + SKEW;
-        let result: CallResult = call_as(store, expiring, call).await;
+        let result: CallResult = call_as(store, expiring, call.clone()).await;
         if has_expired || store.now() + SKEW < requested + TTL {
-            judge(store, "an expiring token", may && !has_expired, &result);
+            judge(
+                store,
+                (scenario, &members),
+                ("an expiring token", &call),
+                may && !has_expired,
+                result,
+            )
+            .await;
         }
         store.sleep(Duration::from_millis(30)).await;
     }
-    judge(store, "a login token", true, &call_as(store, saved, status(rng)).await);
-    decide(store, AccessChange::SetPassword(name, Some(PasswordHash::default()))).await;
-    until_stored(store).await;
-    judge(
-        store,
-        "a login token of an old password",
-        false,
-        &call_as(store, saved, status(rng)).await,
-    );
+    for (what, may) in [("a login token", true), ("a login token of an old password", false)] {
+        if !may {
+            decide(store, AccessChange::SetPassword(name.clone(), Some(PasswordHash::default())))
+                .await;
+            until_stored(store).await;
+        }
+        let call: Call = status(rng);
+        let result: CallResult = call_as(store, saved, call.clone()).await;
+        judge(store, (scenario, &members), (what, &call), may, result).await;
+    }
+}
+
+/// The newest map, if the scenario changes the members. It asks several times, since a node may be behind.
+async fn newest_map(store: &Store, scenario: &Scenario) -> Option<ClusterMap> {
+    scenario.membership()?;
+    let mut maps: Vec<ClusterMap> = Vec::new();
+    while maps.len() < 3 {
+        match store.call(Call::Map).await {
+            Ok(Answer::Map(view)) => maps.push(view.map),
+            _ => store.sleep(Duration::from_millis(100)).await,
+        }
+    }
+    maps.into_iter().max_by_key(|map| map.version)
 }
 
 async fn call_as(store: &Store, login: Login, call: Call) -> CallResult {
@@ -125,10 +148,33 @@ async fn call_as(store: &Store, login: Login, call: Call) -> CallResult {
     result
 }
 
-fn judge(store: &Store, what: &str, may: bool, result: &CallResult) {
-    let Some(has_passed) = has_passed(result) else { return };
+/// A removed node keeps the permissions that it had, so it may allow or deny anything that it still answers.
+async fn judge(
+    store: &Store,
+    (scenario, before): (&Scenario, &Option<ClusterMap>),
+    (what, call): (&str, &Call),
+    may: bool,
+    result: CallResult,
+) {
+    let Some(has_passed) = has_passed(&result) else { return };
+    if has_passed != may
+        && let Some(before) = before
+        && let Some(after) = newest_map(store, scenario).await
+    {
+        let is_excused: bool = match call {
+            Call::Status { address } => {
+                let mut nodes = before.members.iter().filter(|it| it.address == *address);
+                !nodes.any(|member| after.is_active(member.id))
+            }
+            // The router may have asked any node, but only a member can serve the call.
+            _ => may,
+        };
+        if is_excused {
+            return;
+        }
+    }
     let (proof, verb) = if may { (Proof::Allowed, "allowed") } else { (Proof::Denied, "denied") };
-    let mistake = (has_passed != may)
-        .then(|| format!("a call with {what} must be {verb}, but gets {result:?}"));
+    let mistake =
+        (has_passed != may).then(|| format!("a call with {what} must be {verb}, but was not"));
     tasks::judge(store, CHECK, Some(proof), mistake);
 }

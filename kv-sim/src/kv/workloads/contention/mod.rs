@@ -155,7 +155,7 @@ async fn run(store: Store, mut bank: Bank, api: Api, share: Share, scenario: Sce
                 completion
             }
         };
-        store.measure(start, completion);
+        store.measure(start, completion, true);
         pause = if completion == Completion::Ok { Duration::ZERO } else { PAUSE };
     }
     tasks::finish(&store, &scenario, share).await;

@@ -160,7 +160,8 @@ impl Planter {
         if is_closed {
             tasks::tell(store, (client, RingEvent::Ended { committed_count, victim_count }));
         }
-        store.measure(start, if committed_count > 0 { Completion::Ok } else { Completion::Failed });
+        let completion = if committed_count > 0 { Completion::Ok } else { Completion::Failed };
+        store.measure(start, completion, true);
         committed_count > 0 && committed_count + victim_count == keys.len()
     }
 

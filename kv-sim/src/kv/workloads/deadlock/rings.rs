@@ -19,9 +19,15 @@ const STANDS_MAX: Duration = Duration::from_secs(1);
 const LATE_MAX_PERCENT: usize = 1;
 /// Longest time in a row for which any ring may stand while nothing is wrong except lost messages.
 const STANDS_MAX_IN_CALM: Duration = Duration::from_secs(3);
-/// Longest time for which a ring may stand during any faults: the longest wait for a lock, and then
-/// some until the client learns of it.
+/// Longest time for which a ring may stand during any faults, apart from outages: the longest wait for a lock,
+/// and then some until the client learns of it.
 const STANDS_MAX_WITH_FAULTS: Duration = Duration::from_secs(15);
+
+/// The round trips and the messages that it takes to close a ring, to detect it and to tell its victim.
+const ROUND_TRIPS_PER_RING: u64 = 12;
+const MESSAGES_PER_RING: i32 = 12;
+/// The time that a lost message costs.
+const ATTEMPT: Duration = Duration::from_millis(500);
 
 /// Events of a client's ring, which reach the history with the number of the client. A client has
 /// one ring at a time.
@@ -52,7 +58,8 @@ pub(super) struct Ring {
     pub(super) shards: Vec<ShardId>,
     pub(super) closed_at: u64,
     pub(super) broken_at: u64,
-    /// True if nothing was broken meanwhile.
+    pub(super) ended_at: u64,
+    /// True if no fault can have been injected meanwhile.
     pub(super) is_calm: bool,
     /// Number of transactions that committed.
     pub(super) committed_count: usize,
@@ -69,6 +76,12 @@ impl Ring {
     /// Time for which the ring stood.
     fn lasted(&self) -> Duration {
         Duration::from_nanos(self.broken_at - self.closed_at)
+    }
+
+    /// Returns true if no leader has changed either, which aborts transactions.
+    fn is_undisturbed(&self, timeline: &Timeline) -> bool {
+        let calm: u64 = timeline.longest_calm(&self.shards, self.closed_at, self.ended_at);
+        self.is_calm && calm >= self.ended_at - self.closed_at
     }
 
     /// The longest part of that time in a row without any fault.
@@ -95,6 +108,7 @@ impl Rings {
                     shards: shards.clone(),
                     closed_at: now,
                     broken_at: now,
+                    ended_at: now,
                     is_calm: *is_calm,
                     committed_count: 0,
                     victim_count: 0,
@@ -108,6 +122,7 @@ impl Rings {
             }
             RingEvent::Ended { committed_count, victim_count } => {
                 let ended = self.open.remove(&client).map(|ring| Ring {
+                    ended_at: now,
                     committed_count: *committed_count,
                     victim_count: *victim_count,
                     ..ring
@@ -150,11 +165,17 @@ pub(super) fn judge(rings: &[Ring], timeline: &Timeline) -> Check {
             format!("a deadlock of {size} transactions that formed at {at:.3} s {wrong}"),
         );
     }
-    let is_late = |ring: &&Ring| ring.calm(timeline) > STANDS_MAX;
+    let limit: Duration = with_latency(STANDS_MAX, timeline);
+    let is_late = |ring: &&Ring| ring.calm(timeline) > limit;
     let (count, late_count) = (rings.len(), rings.iter().filter(is_late).count());
     let words = format!(
-        "{late_count} of {count} deadlocks lasted longer than {STANDS_MAX:?} in a healthy cluster"
+        "{late_count} of {count} deadlocks lasted longer than {limit:.1?} in a healthy cluster"
     );
+    // It takes two lost messages to exceed the limit.
+    let lost_twice: f64 = timeline.allowances.loss_chance(MESSAGES_PER_RING).powi(2);
+    let expected: f64 = count as f64 * lost_twice;
+    let late_max: f64 =
+        (count * LATE_MAX_PERCENT) as f64 / 100.0 + expected + 4.0 * expected.sqrt();
     let calm_count = rings.iter().filter(|ring| ring.is_calm).count();
     if calm_count == 0 {
         Check::invalid(
@@ -162,25 +183,36 @@ pub(super) fn judge(rings: &[Ring], timeline: &Timeline) -> Check {
             "no deadlock formed while the cluster was healthy: raise `run.safety_seconds`, or the \
              `interval_seconds` of the faults",
         )
-    } else if late_count * 100 > count * LATE_MAX_PERCENT {
+    } else if late_count as f64 > late_max {
         Check::fail(name, words)
     } else {
         Check::pass(name, format!("{words}; {calm_count} without faults"))
     }
 }
 
+fn with_latency(limit: Duration, timeline: &Timeline) -> Duration {
+    limit + Duration::from_nanos(timeline.allowances.for_round_trips(ROUND_TRIPS_PER_RING))
+}
+
 fn what_is_wrong(ring: &Ring, timeline: &Timeline) -> Option<String> {
-    let (lasted, calm) = (ring.lasted(), ring.calm(timeline));
-    let bound = if ring.is_calm { STANDS_MAX } else { STANDS_MAX_WITH_FAULTS };
+    let (lasted, calm, allowances) = (ring.lasted(), ring.calm(timeline), &timeline.allowances);
+    let (begin, end) = (ring.closed_at, ring.broken_at);
+    let excused: u64 = allowances.outage(begin, end) + allowances.cut_off(None, begin, end);
+    let is_undisturbed: bool = ring.is_undisturbed(timeline);
+    let bound = match is_undisturbed {
+        true => with_latency(STANDS_MAX, timeline),
+        false => with_latency(STANDS_MAX_WITH_FAULTS, timeline) + Duration::from_nanos(excused),
+    };
     if lasted > bound {
-        return Some(format!("lasted {lasted:?}, longer than {bound:?}"));
+        return Some(format!("lasted {lasted:.1?}, longer than {bound:.1?}"));
     }
-    if calm > STANDS_MAX_IN_CALM {
-        let bound = STANDS_MAX_IN_CALM;
-        return Some(format!("lasted {calm:?} in a healthy cluster, longer than {bound:?}"));
+    let retries = ATTEMPT * allowances.retry_count(MESSAGES_PER_RING).saturating_sub(6) as u32;
+    let bound = with_latency(STANDS_MAX_IN_CALM, timeline) + retries;
+    if calm > bound {
+        return Some(format!("lasted {calm:.1?} in a healthy cluster, longer than {bound:.1?}"));
     }
     let (committed, victims) = (ring.committed_count, ring.victim_count);
     let is_as_planted = victims == 1 && committed + victims == ring.size();
-    (ring.is_calm && !is_as_planted)
+    (is_undisturbed && !is_as_planted)
         .then(|| format!("was resolved by aborting {victims}, and {committed} committed"))
 }

@@ -18,6 +18,7 @@ fn ring() -> Ring {
         shards: (1..=4).map(ShardId).collect(),
         closed_at: 5 * SECOND,
         broken_at: 6 * SECOND,
+        ended_at: 6 * SECOND,
         is_calm: true,
         committed_count: 3,
         victim_count: 1,
@@ -48,7 +49,8 @@ fn a_ring_that_stands_too_long_or_breaks_otherwise_is_found() {
         (Ring { broken_at: late(16).broken_at, ..noisy.clone() }, CheckVerdict::Fail),
     ];
     for (case, verdict) in cases {
-        assert_eq!(judge(&[ring(), case.clone()], &timeline).verdict, verdict, "{case:?}");
+        let timeline = if case.is_calm { &broken_until(SECOND) } else { &timeline };
+        assert_eq!(judge(&[ring(), case.clone()], timeline).verdict, verdict, "{case:?}");
     }
     assert_eq!(judge(&[noisy], &timeline).verdict, CheckVerdict::Invalid);
 }
@@ -93,6 +95,7 @@ fn rings_are_made_of_what_happens_to_them() {
         shards: shards.into_iter().map(ShardId).collect(),
         closed_at,
         broken_at,
+        ended_at: if is_calm { 11 } else { 9 },
         is_calm,
         committed_count: 1,
         victim_count: 1,

@@ -162,13 +162,14 @@ impl Oracle {
 
     fn equal<T: PartialEq + Debug>(&self, what: &str, found: &T, expected: &T) {
         self.require(found == expected, || {
-            let [found, expected] = [found, expected].map(|it| format!("{it:?}").replace('.', ""));
+            let [found, expected] = [found, expected]
+                .map(|it| crate::engine::readable(&format!("{it:?}").replace('.', "")));
             let same: usize =
                 found.bytes().zip(expected.bytes()).take_while(|(one, other)| one == other).count();
             let from: usize =
-                found[..same].rfind("KeyValue").unwrap_or_else(|| same.saturating_sub(40));
+                found[..same].rfind("key value").unwrap_or_else(|| same.saturating_sub(40));
             format!(
-                "{what} has `{:.200}` where the model has `{:.200}`",
+                "{what} has `{:.90}` where the model has `{:.90}`",
                 &found[from..],
                 &expected[from..]
             )

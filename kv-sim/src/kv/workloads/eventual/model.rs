@@ -57,6 +57,14 @@ fn may_hide_wrong_clock(version: Timestamp, founder_count: u64) -> bool {
     counter > 1 && (node == 1 || u64::from(node) > founder_count)
 }
 
+impl std::fmt::Display for Record {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let nodes = self.call.served.as_ref().map(|served| &served.nodes);
+        let seconds = self.ended as f64 / 1e9;
+        write!(f, "{:?} at {seconds:.6} s, acknowledged by {nodes:?}", self.call.intent)
+    }
+}
+
 #[derive(Debug, Default)]
 pub(super) struct Model {
     has_wrong_clocks: bool,
@@ -66,6 +74,7 @@ pub(super) struct Model {
     keys: BTreeMap<Key, Vec<Record>>,
     /// For each founder that has lost its disk, a time after the last loss.
     losses: SortedMap<NodeId, u64>,
+    forced: Vec<NodeId>,
     cells: Option<BTreeMap<Key, Cell>>,
     mistake: Option<String>,
     operations: Operations,
@@ -83,9 +92,10 @@ impl Model {
     fn is_safe(&self, write: &Record) -> bool {
         // A later member may be on any server.
         let is_lost = |node: &NodeId| {
-            self.losses.iter().any(|(lost, at)| {
-                (lost == node || node.0 > self.founder_count) && *at >= write.begun
-            })
+            self.forced.contains(node)
+                || self.losses.iter().any(|(lost, at)| {
+                    (lost == node || node.0 > self.founder_count) && *at >= write.begun
+                })
         };
         write.call.served.as_ref().is_some_and(|served| !served.nodes.iter().all(is_lost))
     }
@@ -123,7 +133,7 @@ impl Model {
         };
         let is_right =
             writes.iter().any(|it| is_result(&it.call.intent) && (wins(it) || is_new(it)));
-        is_right.then_some(()).ok_or_else(|| format!("a later write is lost: {last:?}"))
+        is_right.then_some(()).ok_or_else(|| format!("a later write is lost: {last}"))
     }
 
     fn check_string(&self, records: &[Record], last: &Effect) -> Result<(), String> {
@@ -197,7 +207,7 @@ impl Model {
                 Intent::Resolve(_, None) | Intent::Siblings => true,
             };
             is_right.then_some(()).ok_or_else(|| {
-                format!("this write is lost, resurrected or duplicated: {record:?}")
+                format!("this write is lost, resurrected or duplicated: {record}")
             })?;
         }
         Ok(())
@@ -249,6 +259,10 @@ impl History for Model {
         }
     }
 
+    fn on_forced_removal(&mut self, node: NodeId) {
+        self.forced.push(node);
+    }
+
     fn on_cells(&mut self, cells: BTreeMap<Key, Cell>) {
         self.cells = Some(cells);
     }
@@ -264,7 +278,7 @@ impl History for Model {
             // Only the final state shows the mistake, but the key's last call has made it certain.
             Some(dated(
                 records.last()?.ended,
-                format!("{:?} ends as {cell:?}, but {why}", key.bytes),
+                format!("in {:?}, {why}; it ends as {cell:?}", key.bytes),
             ))
         };
         vec![match self.mistake.clone().or_else(|| self.keys.iter().find_map(wrong)) {

@@ -27,6 +27,7 @@ pub(super) struct Probes {
     pub(super) leases: Leases<Store>,
     pub(super) rng: Rng,
     pub(super) has_faults: bool,
+    pub(super) has_full_disks: bool,
 }
 
 impl Probes {
@@ -122,11 +123,9 @@ impl Probes {
             _ = self.leases.revoke(id).await;
         }
         self.until_deleted(&Key { keyspace: self.leases.system, bytes: id.key() }).await;
-        self.change(
-            KeyspaceChange::Undrop { name: KEYSPACE.into(), new_name: KEYSPACE.into() },
-            true,
-        )
-        .await;
+        let undrop = KeyspaceChange::Undrop { name: KEYSPACE.into(), new_name: KEYSPACE.into() };
+        self.change(undrop, true).await;
+        catalog::keyspaces(&store).await?.catalog.named(KEYSPACE)?;
 
         // Sometimes the client that undrops fails, and the reaper must step in.
         match self.rng.chance(700_000) {
@@ -151,13 +150,16 @@ impl Probes {
     async fn change(&self, change: KeyspaceChange, should_exist: bool) {
         let store: &Store = &self.leases.store;
         let mut is_answered: bool = false;
+        // A full disk purges the dropped keyspaces.
+        let may_be_purged: bool =
+            self.has_full_disks && matches!(change, KeyspaceChange::Undrop { .. });
         loop {
             is_answered =
                 is_answered || store.call(Call::ChangeKeyspace(change.clone())).await.is_ok();
             if let Ok(view) = catalog::keyspaces(store).await
                 && is_answered
                 && view.followed >= view.catalog.version
-                && view.catalog.named(KEYSPACE).is_ok() == should_exist
+                && (view.catalog.named(KEYSPACE).is_ok() == should_exist || may_be_purged)
             {
                 return;
             }

@@ -10,21 +10,23 @@ use crate::kv::note::Note;
 
 /// Commands that succeed without the cluster, and so must not hide an outage.
 const LOCAL_COMMANDS: [&[u8]; 6] = [b"MULTI", b"DISCARD", b"UNWATCH", b"CLIENT", b"HELLO", b"PING"];
+/// The commands that the workloads mostly write with.
+const WRITES: &str = "SET MSET APPEND INCR INCRBY DEL LPUSH RPUSH HSET SADD ZADD XADD";
 
 #[derive(Debug, Default)]
 pub(super) struct Latencies {
     /// The true time of the current step.
     pub(super) now: u64,
-    /// When each unanswered command of a connection was sent; `None` if it is not measured.
-    unanswered: BTreeMap<ClientId, VecDeque<Option<u64>>>,
+    /// When each unanswered command of a connection was sent, and whether it writes; `None` if it is not measured.
+    unanswered: BTreeMap<ClientId, VecDeque<Option<(u64, bool)>>>,
 }
 
 impl Latencies {
     pub(super) fn on_command(&mut self, id: ClientId, name: &[u8]) {
-        self.unanswered
-            .entry(id)
-            .or_default()
-            .push_back((!LOCAL_COMMANDS.contains(&name)).then_some(self.now));
+        self.unanswered.entry(id).or_default().push_back(
+            (!LOCAL_COMMANDS.contains(&name))
+                .then(|| (self.now, WRITES.split(' ').any(|it| it.as_bytes() == name))),
+        );
     }
 
     pub(super) fn on_reply(&mut self, id: ClientId, reply: &Reply, out: &mut Outbox<Note>) {
@@ -40,10 +42,10 @@ impl Latencies {
             Reply::Error(_) => Some(Completion::Failed),
             _ => Some(Completion::Ok),
         };
-        let start: Option<u64> =
+        let start: Option<(u64, bool)> =
             self.unanswered.get_mut(&id).and_then(VecDeque::pop_front).flatten();
-        if let Some((start, completion)) = start.zip(completion) {
-            out.measure_operation(start, completion);
+        if let Some(((start, is_write), completion)) = start.zip(completion) {
+            out.measure(start, completion, is_write);
         }
     }
 
@@ -55,7 +57,7 @@ impl Latencies {
     /// The frontend has crashed, so the outcomes of its commands are unknown.
     pub(super) fn on_crashed(&self, out: &mut Outbox<Note>) {
         for start in self.unanswered.values().flatten().flatten() {
-            out.measure_operation(*start, Completion::Unknown);
+            out.measure(start.0, Completion::Unknown, start.1);
         }
     }
 }

@@ -70,7 +70,7 @@ enum Miss {
 
 /// The reply, unless it is an error. An error that an outage does not explain ends the run.
 fn checked(reply: &Reply) -> Result<&Reply, Miss> {
-    const OUTAGES: [&str; 4] = ["CLUSTERDOWN", "TRYAGAIN", "EXECABORT", "LOADING"];
+    const OUTAGES: [&str; 5] = ["CLUSTERDOWN", "TRYAGAIN", "EXECABORT", "LOADING", "OOM no space"];
     match reply {
         Reply::Error(text) if text.starts_with("UNKNOWN") => Err(Miss::Unknown),
         Reply::Error(text) if OUTAGES.iter().any(|code| text.starts_with(code)) => {

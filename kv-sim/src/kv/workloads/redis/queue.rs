@@ -20,6 +20,9 @@ const KEY: &str = "queue";
 /// The mean pause between two pushes, and that between two pops of a client.
 const PAUSE: u64 = 50_000_000;
 
+/// A frontend loses its places after 4 s of silence, and the first second of that may be its usual pause.
+const SILENCE_MAX: u64 = 3_000_000_000;
+
 /// The workload `redis-queue`.
 #[derive(Debug)]
 pub(in crate::kv::workloads) struct Queue;
@@ -146,9 +149,20 @@ impl Program for Worker {
 /// A pop: when it began, and when it had its place.
 #[derive(Clone, Copy, Debug)]
 struct Pop {
+    process: u64,
     began_at: u64,
     blocked_at: Option<u64>,
     ended_at: u64,
+}
+
+impl Pop {
+    /// Returns false if its frontend may have been silent for so long that it has lost its place by design.
+    fn keeps_place(&self, timeline: &Timeline) -> bool {
+        let (begin, end, allowances) = (self.began_at, self.ended_at, &timeline.allowances);
+        let silence: u64 =
+            allowances.cut_off(Some(self.process), begin, end) + allowances.outage(begin, end);
+        silence + allowances.for_round_trips(4) < SILENCE_MAX
+    }
 }
 
 #[derive(Debug, Default)]
@@ -163,7 +177,7 @@ struct Served {
 }
 
 impl Served {
-    fn mistake(&self) -> Option<String> {
+    fn mistake(&self, timeline: &Timeline) -> Option<String> {
         let at_pop = |element: &u64, mistake: String| {
             Some(dated(self.pops[element].ended_at, format!("{mistake}, in {KEY:?}")))
         };
@@ -188,13 +202,17 @@ impl Served {
         let mut latest: Option<(u64, Pop)> = None;
         for (element, pop) in self.pops.iter().filter(|(element, _)| is_sure(element)) {
             match latest {
-                Some((earlier, other)) if pop.blocked_at.is_some_and(|at| at < other.began_at) => {
-                    return at_pop(
-                        element,
-                        format!(
-                            "{other:?} got {earlier}, although {pop:?} had waited before; it got {element}"
-                        ),
+                Some((earlier, other))
+                    if pop.blocked_at.is_some_and(|at| at < other.began_at)
+                        && pop.keeps_place(timeline) =>
+                {
+                    let [first, second] = [pop, &other].map(|it| {
+                        format!("c{} from {:.3} s", it.process + 1, it.began_at as f64 / 1e9)
+                    });
+                    let order = format!(
+                        "{first} was overtaken by {second}, which got {earlier} before {element}"
                     );
+                    return at_pop(element, order);
                 }
                 Some((_, other)) if other.began_at > pop.began_at => {}
                 _ => latest = Some((*element, *pop)),
@@ -217,7 +235,10 @@ impl History for Served {
                 );
             }
             Event::Popping => {
-                self.open.insert(*process, Pop { began_at: now, blocked_at: None, ended_at: now });
+                self.open.insert(
+                    *process,
+                    Pop { process: *process, began_at: now, blocked_at: None, ended_at: now },
+                );
                 return;
             }
             Event::Blocked => {
@@ -254,11 +275,11 @@ impl History for Served {
         self.operations
     }
 
-    fn judge(&self, _scenario: &Scenario, _timeline: &Timeline, is_complete: bool) -> Vec<Check> {
+    fn judge(&self, _scenario: &Scenario, timeline: &Timeline, is_complete: bool) -> Vec<Check> {
         let (name, waited) =
             ("queue-order", self.pops.values().filter(|pop| pop.blocked_at.is_some()).count());
         let words = format!("{waited} of {} pops have waited", self.pops.len());
-        vec![match self.mistake() {
+        vec![match self.mistake(timeline) {
             Some(mistake) => Check::fail(name, mistake),
             None if is_complete && waited * 2 <= self.pops.len() => Check::invalid(name, words),
             None => Check::pass(name, words),

@@ -101,6 +101,13 @@ fn judge(run: &Run<'_>) -> Vec<Check> {
         let number: usize = number.expect("a prefix begins with the number of its transcript");
         let known = replies.iter().take_while(|(_, reply)| !is_outage(reply)).skip(HEADER_COUNT);
         for (step, (at, reply)) in transcripts[number].iter().zip(known.clone()) {
+            // If the keys cannot be counted in time, `INFO` shows the previous counts.
+            if step.request == "INFO keyspace"
+                && !run.scenario.faults.is_empty()
+                && !run.is_calm(commands[0].0, *at)
+            {
+                continue;
+            }
             if let Some(mismatch) = step.mismatch(&text_of(reply).replace(prefix, "@")) {
                 let detail: String = format!("with the prefix {prefix}, {mismatch}");
                 return vec![Check::fail(NAME, dated(*at, detail))];
@@ -117,7 +124,8 @@ fn judge(run: &Run<'_>) -> Vec<Check> {
 }
 
 fn is_outage(reply: &Reply) -> bool {
-    ["-UNKNOWN", "-CLUSTERDOWN", "-TRYAGAIN", "-LOADING"].contains(&text_of(reply).as_str())
+    matches!(reply, Reply::Error(text) if text.starts_with("OOM no space"))
+        || ["-UNKNOWN", "-CLUSTERDOWN", "-TRYAGAIN", "-LOADING"].contains(&text_of(reply).as_str())
 }
 
 /// A reply in the notation of the file.

@@ -190,12 +190,12 @@ impl SessionRecorder {
     }
 
     /// Checks that every read returned exactly what it should.
-    pub(super) fn judge_reads(&self, drift_max: u32) -> Check {
+    pub(super) fn judge_reads(&self, drift_max: u32, timeline: &Timeline) -> Check {
         let versions = self.versions();
         let broken = self.reads.iter().find_map(|seen| {
             self.broken_value(seen)
                 .or_else(|| broken_at(seen, versions.get(&seen.key)))
-                .or_else(|| self.missed(seen, drift_max))
+                .or_else(|| self.missed(seen, drift_max, timeline))
                 .map(|broken| format!("s{} read {} and {broken}", seen.session, name(&seen.key)))
                 .map(|broken| dated(seen.ended, broken))
         });
@@ -221,14 +221,16 @@ impl SessionRecorder {
     }
 
     /// An acknowledged write that the read missed.
-    fn missed(&self, seen: &Seen, drift_max: u32) -> Option<String> {
+    fn missed(&self, seen: &Seen, drift_max: u32, timeline: &Timeline) -> Option<String> {
         let moment = match seen.freshness {
             Freshness::Linearizable => seen.began,
             Freshness::Stale(max_age) => {
                 let age = u64::try_from(max_age.as_nanos()).unwrap_or(u64::MAX);
                 let real = u128::from(age) * 1_000_000 / u128::from(1_000_000 - drift_max);
                 let real = u64::try_from(real).unwrap_or(u64::MAX);
-                seen.began.saturating_sub(real.saturating_add(AGE_SLACK))
+                // The age is promised on the clock of the replica.
+                let since = seen.began.saturating_sub(real.saturating_add(AGE_SLACK));
+                timeline.on_stopped_clocks(since, seen.began)
             }
             Freshness::Sequential => return None,
         };
@@ -306,15 +308,21 @@ impl History for SessionRecorder {
         is_broken.then(|| format!("is at {version:?} of {promised}"))
     }
 
-    fn judge(&self, scenario: &Scenario, _timeline: &Timeline, is_complete: bool) -> Vec<Check> {
+    fn judge(&self, scenario: &Scenario, timeline: &Timeline, is_complete: bool) -> Vec<Check> {
         let mut checks = vec![
             Check::skipped("linearizability", "versions are compared instead"),
             self.judge_sessions(),
-            self.judge_reads(drift_max(scenario)),
+            self.judge_reads(drift_max(scenario), timeline),
         ];
         // A replica serves nothing while it is repaired.
         let has_rot: bool = scenario.faults.iter().any(|fault| fault.kind() == FaultKind::BitRot);
-        if is_complete && !has_rot && scenario.cluster.voters() > 1 {
+        let (allowances, end) = (&timeline.allowances, scenario.safety);
+        let lacks_followers: bool = allowances.outage(0, end).max(allowances.cut_off(None, 0, end))
+            > end * 3 / 4
+            || scenario
+                .membership()
+                .is_some_and(|plan| plan.nodes_min < 3 || plan.changes == Some(0));
+        if is_complete && !has_rot && !lacks_followers && scenario.cluster.voters() > 1 {
             checks.push(
                 self.judge_followers(scenario.cluster.voters() <= 3 && !scenario.faults.is_empty()),
             );

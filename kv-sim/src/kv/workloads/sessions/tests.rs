@@ -75,7 +75,13 @@ impl Story {
 
     #[track_caller]
     fn check(&self, sessions: Verdict, reads: Verdict) {
-        let verdicts = [self.0.judge_sessions(), self.0.judge_reads(DRIFT_MAX)];
+        let verdicts = [
+            self.0.judge_sessions(),
+            self.0.judge_reads(
+                DRIFT_MAX,
+                &crate::kv::checks::timeline::Timeline::new(&crate::kv::tests::scenario("")),
+            ),
+        ];
         let found = verdicts.each_ref().map(|check: &Check| check.verdict);
         assert_eq!(found, [sessions, reads], "{verdicts:?}");
     }

@@ -72,7 +72,10 @@ async fn replay(store: &Store, engine: &Engine, keyspace: &str, steps: &[Step]) 
         let actual: String = match run(&mut sql, step.request).await {
             Ok(text) => text,
             Err(Error::Mistake(_)) => "mistake".into(),
-            Err(Error::Store(CallError::OutcomeForgotten { .. })) => return None,
+            Err(Error::Store(
+                CallError::OutcomeForgotten { .. }
+                | CallError::Refused(kv_core::wire::Refusal::NoSpace { .. }),
+            )) => return None,
             Err(error) if error.may_pass() => return None,
             Err(error) => {
                 error.kind().map_or_else(|| error.to_string(), |kind| format!("{kind:?}"))

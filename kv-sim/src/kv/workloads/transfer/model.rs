@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use kv_core::client::{Answer, Call};
+use kv_core::cluster_time::{Gain, LAG_MS_MIN};
 use kv_core::eventual::{Action, Reply, Subject};
 use kv_core::id::{KeyspaceId, Timestamp};
 use kv_core::index::{Column, Index, Source};
@@ -59,11 +60,19 @@ pub(super) struct State {
     pub(super) keyspace: Keyspace,
     pub(super) indexes: Vec<IndexShape>,
     pub(super) keys: BTreeMap<Bytes, Content>,
+    /// True if cluster time has lagged behind all clocks, so that backups have converted expiry times.
+    pub(super) has_lagged: bool,
 }
 
 impl State {
     /// The first difference from a later state that expiry does not explain.
     pub(super) fn difference(mut self, later: &Self) -> Option<String> {
+        // The `time` workload checks the conversion.
+        let expiring = self.keys.iter().chain(&later.keys).filter(|(_, content)| {
+            later.has_lagged
+                && (content.expires.is_some() || content.elements.values().any(|it| it.1.is_some()))
+        });
+        let converted: Vec<Bytes> = expiring.map(|(key, _)| key.clone()).collect();
         let lives = |end: Option<u64>| end.is_none_or(|end| end > later.at.millis());
         self.keys.retain(|_, content| {
             content.elements.retain(|_, (_, end)| lives(*end));
@@ -76,10 +85,12 @@ impl State {
         } else if self.indexes != later.indexes {
             return Some(format!("{name} has {:?}, not {:?}", later.indexes, self.indexes));
         }
-        self.keys.keys().chain(later.keys.keys()).find_map(|key| {
-            let (own, other) = (self.keys.get(key), later.keys.get(key));
-            (own != other).then(|| format!("{key:?} of {name} is {other:?}, not {own:?}"))
-        })
+        self.keys.keys().chain(later.keys.keys()).filter(|key| !converted.contains(key)).find_map(
+            |key| {
+                let (own, other) = (self.keys.get(key), later.keys.get(key));
+                (own != other).then(|| format!("{key:?} of {name} is {other:?}, not {own:?}"))
+            },
+        )
     }
 }
 
@@ -113,7 +124,10 @@ impl Reader {
                 (name, shape.prefix.bytes.clone(), shape.source, shape.columns.clone(), flags)
             },
         ));
-        Ok(State { at, keyspace, indexes, keys })
+        let time = catalog::time(&self.store).await?;
+        let is_large = |gain: &Gain| gain.lag_ms + gain.gained_ms >= LAG_MS_MIN;
+        let has_lagged: bool = time.known_lag_ms() > 0 || time.gains.iter().any(is_large);
+        Ok(State { at, keyspace, indexes, keys, has_lagged })
     }
 
     async fn content(

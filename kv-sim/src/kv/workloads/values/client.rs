@@ -204,7 +204,7 @@ impl Calls {
         let result: Result<Ran, CallError> = (store.until_crash(self.execute(job)).await)
             .unwrap_or(Err(CallError::Unavailable { last: None }));
         let completion: Completion = completion::of(&result);
-        store.measure(start, completion);
+        store.measure(start, completion, !written.is_empty());
         tasks::tell(&store, Event { process, written, result: Some(result) });
         completion == Completion::Ok
     }
@@ -311,7 +311,7 @@ impl Calls {
                 }
             }
         }
-        self.store.measure(start, Completion::Ok);
+        self.store.measure(start, Completion::Ok, false);
     }
 
     async fn change(&self, change: KeyspaceChange) -> bool {
