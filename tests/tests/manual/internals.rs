@@ -14,6 +14,12 @@ fn a_scenario_written_from_scratch_passes() {
 }
 
 #[test]
+#[ignore = "slow"]
+fn incidents_can_be_replayed_and_written() {
+    run_page("docs/guide/incidents.md", "");
+}
+
+#[test]
 fn the_sample_histories_get_their_verdicts() {
     run_page("docs/guide/checking.md", "");
     run_page("docs/internals/histories.md", "");
