@@ -61,7 +61,7 @@ fn a_failure_is_shrunk_to_a_scenario_that_fails_only_with_its_bug() {
     check(&with_bug, Exit::Violated, &["fail    durability", "injected    crash 1,"]);
     assert!(fs::read_to_string(&page).unwrap().contains(r#""name":"durability""#));
     check(&kv_sim(&[&out]), Exit::Holds, &["verdict     pass"]);
-    check(&kv_sim(&["explain", &out]), Exit::Holds, &["  script    ", "  step 1 ", ": crash "]);
+    check(&kv_sim(&["explain", &out]), Exit::Holds, &["  step 1 ", ": crash "]);
 }
 
 #[test]

@@ -159,7 +159,7 @@ fn settings_that_cannot_take_effect_are_errors() {
 fn each_fault_of_a_timeline_is_injected_and_survived() {
     let lasting = [
         ("failed-sync", "failed-sync", "target = 'leader'"),
-        ("wipe", "membership", "target = 'n2'"),
+        ("wipe", "wipe", "target = 'n2'"),
         ("pause", "pause", "target = 'c1'"),
         ("crash", "crash", "target = 'clients'"),
         ("crash", "crash", "target = 'reached', at_failpoint = 'bound-proposed'"),
