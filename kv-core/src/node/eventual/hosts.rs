@@ -27,7 +27,9 @@ const CLEAN_ROUNDS: u64 = 3;
 
 impl Eventual {
     pub(super) fn time_ms(&self, core: &Core) -> u64 {
-        let borrowed = self.time.borrowed.filter(|_| !planted!(WallClockAsVersion));
+        let is_far = |it: &(u64, Instant)| run_on(core, *it).abs_diff(wall_ms(core)) > WRONG_MS;
+        let borrowed = self.time.borrowed.or_else(|| self.time.median.filter(is_far));
+        let borrowed = borrowed.filter(|_| !planted!(WallClockAsVersion));
         borrowed.map_or_else(|| wall_ms(core), |it| run_on(core, it))
     }
 
@@ -43,10 +45,10 @@ impl Eventual {
         walls.push(wall_ms(core));
         walls.sort_unstable();
         // Of two clocks, nobody can tell the wrong one.
-        if let count @ 3.. = walls.len() {
-            let median = walls[count / 2];
+        self.time.median = (walls.len() >= 3).then(|| (walls[walls.len() / 2], core.now));
+        if let Some((median, _)) = self.time.median {
             self.time.borrowed =
-                (median.abs_diff(wall_ms(core)) > WRONG_MS).then_some((median, core.now));
+                self.time.median.filter(|_| median.abs_diff(wall_ms(core)) > WRONG_MS);
         }
         let agrees = |it: &&CommitNotices| {
             run_on(core, (it.beacon.time_ms, it.at)).abs_diff(self.time_ms(core)) <= AGREED_MS

@@ -42,6 +42,8 @@ const FLOOD_CELLS: usize = 128;
 pub(crate) struct Time {
     /// The median of the hosts' clocks and its moment, while the own clock is wrong.
     borrowed: Option<(u64, Instant)>,
+    /// The same at the last tick, if there was one. The own clock may have been set since then.
+    median: Option<(u64, Instant)>,
     /// True if most hosts agree. Only then may the time destroy anything that no client touches.
     pub(crate) is_sure: bool,
 }
