@@ -8,7 +8,7 @@ use std::any::Any;
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use kv_core::eventual::{Action, Cell, Effect};
+use kv_core::eventual::{AHEAD_MS_MAX, Action, Cell, Effect};
 use kv_core::id::{NodeId, Timestamp};
 use kv_core::node;
 use kv_core::op::Key;
@@ -16,7 +16,7 @@ use kv_core::tables::SortedMap;
 use kv_core::values::{Op, Output, SetOp, StringOp};
 
 use super::{Ended, Event, Intent};
-use crate::engine::{Check, Operations, ProcessId};
+use crate::engine::{Check, FaultSpec, Operations, ProcessId};
 use crate::kv::checks::timeline::Timeline;
 use crate::kv::checks::verdicts::dated;
 use crate::kv::clients::workload::History;
@@ -26,6 +26,8 @@ use crate::scenario::Scenario;
 const NAME: &str = "eventual-values";
 /// The most by which the version of a lost attempt lies behind the end of its call, with sound clocks.
 const SKEW_NANOS: u64 = 4_000_000_000;
+/// The time after the first response within which the nodes may not have compared their clocks.
+const FIRST_CONTACT_NANOS: u64 = 2_000_000_000;
 /// The distance from the true time within which all nodes honour a version that a client has seen.
 const NEAR_MS: u64 = 25_000;
 
@@ -39,22 +41,13 @@ struct Record {
 impl Record {
     /// The version, unless a wrong clock has made it, so that it is lowered later.
     fn version(&self) -> Option<Timestamp> {
-        Some(self.call.served.as_ref()?.effect.version)
-            .filter(|version| !is_far_ahead(*version, self.ended))
+        let limit_ms: u64 = true_time(self.begun).millis() + AHEAD_MS_MAX;
+        Some(self.call.served.as_ref()?.effect.version).filter(|it| it.millis() <= limit_ms)
     }
 }
 
 fn is_far_ahead(version: Timestamp, now: u64) -> bool {
     version > true_time(now + WRONG_BY.as_nanos() as u64 / 2)
-}
-
-/// Returns true if a version counts up from the key's last one, and comes from the first server. That one's clock may
-/// be an hour behind although the version looks right, and it then ignores what the client has seen as far in the
-/// future.
-fn may_hide_wrong_clock(version: Timestamp, founder_count: u64) -> bool {
-    let [node, counter, ..]: [u8; 8] = version.0.to_le_bytes();
-    // A later member may be on any server.
-    counter > 1 && (node == 1 || u64::from(node) > founder_count)
 }
 
 impl std::fmt::Display for Record {
@@ -68,6 +61,12 @@ impl std::fmt::Display for Record {
 #[derive(Debug, Default)]
 pub(super) struct Model {
     has_wrong_clocks: bool,
+    /// True if a timeline sets a wall clock, which may be that of any server.
+    has_set_clock: bool,
+    /// True if a node may be out of contact with two others, whose clocks would correct its own.
+    may_isolate: bool,
+    /// The time of the first response.
+    began: Option<u64>,
     founder_count: u64,
     /// For each client, the beginning of its call and the highest version that it has seen.
     clients: BTreeMap<u64, (u64, Timestamp)>,
@@ -82,11 +81,27 @@ pub(super) struct Model {
 
 impl Model {
     pub(super) fn new(scenario: &Scenario) -> Self {
+        // A timeline declares its wrong clocks as jumps by nothing.
+        let is_set = |it: &FaultSpec| matches!(it, FaultSpec::ClockJump { ahead: 0, .. });
         Self {
             has_wrong_clocks: has_wrong_clocks(scenario),
+            has_set_clock: scenario.faults.iter().any(is_set),
+            may_isolate: scenario.cluster.nodes < 3 || !scenario.faults.iter().all(is_set),
             founder_count: scenario.cluster.nodes.into(),
             ..Self::default()
         }
+    }
+
+    /// Returns true if a version counts up from the key's last one, and comes from a server whose clock may be far
+    /// behind although the version looks right. It then ignores what the client has seen as far in the future.
+    fn may_hide_wrong_clock(&self, version: Timestamp, age: u64) -> bool {
+        let [node, counter, ..]: [u8; 8] = version.0.to_le_bytes();
+        let may_be_wrong: bool = match self.has_set_clock {
+            true => self.may_isolate || age < FIRST_CONTACT_NANOS,
+            // Random faults choose the first server, and a later member may be on any server.
+            false => node == 1 || u64::from(node) > self.founder_count,
+        };
+        counter > 1 && may_be_wrong
     }
 
     fn is_safe(&self, write: &Record) -> bool {
@@ -218,6 +233,11 @@ impl History for Model {
     fn on_event(&mut self, now: u64, event: &dyn Any, _timeline: &mut Timeline) {
         let Event(client, call) = event.downcast_ref::<Event>().expect("eventual clients").clone();
         self.losses.values_mut().for_each(|at| *at = now.min(*at));
+        let served = call.as_ref().and_then(|it| it.served.as_ref());
+        let is_excused: bool = served.is_some_and(|served| {
+            let age: u64 = now - *self.began.get_or_insert(now);
+            self.has_wrong_clocks && self.may_hide_wrong_clock(served.effect.version, age)
+        });
         let (begun, seen) = self.clients.entry(client).or_default();
         let Some(call) = call else { return *begun = now };
         if call.has_crashed {
@@ -233,8 +253,6 @@ impl History for Model {
         {
             let is_near = |it: Timestamp| it.millis().abs_diff(true_time(now).millis()) < NEAR_MS;
             let is_write = call.intent != Intent::Get;
-            let is_excused: bool =
-                self.has_wrong_clocks && may_hide_wrong_clock(version, self.founder_count);
             if is_write && version <= *seen && is_near(version) && is_near(*seen) && !is_excused {
                 self.mistake.get_or_insert_with(|| {
                     dated(
