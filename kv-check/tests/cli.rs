@@ -481,6 +481,18 @@ fn json_lines_of_a_real_recorder_are_read() {
 }
 
 #[test]
+fn a_file_of_one_line_is_not_left_out_of_a_history() {
+    let folder = tempfile::tempdir().unwrap();
+    let name = folder.path().to_string_lossy().into_owned();
+    let put = r#"{"client":"a","start":1,"end":2,"key":"x","op":"put","input":1}"#;
+    std::fs::write(folder.path().join("a.jsonl"), put).unwrap();
+    std::fs::write(folder.path().join("b.csv"), "client,start,end,key,op,input,output\n").unwrap();
+    expect(&[&name], "", 0, "holds");
+    std::fs::write(folder.path().join("b.csv"), "b,5,6,x,get,,7\n").unwrap();
+    expect(&[&name], "", 3, "a CSV header");
+}
+
+#[test]
 fn the_folder_of_a_test_has_its_history() {
     let folder = tempfile::tempdir().unwrap();
     let name = folder.path().to_string_lossy().into_owned();

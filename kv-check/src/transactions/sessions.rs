@@ -13,6 +13,9 @@
 //! last two show only in reads that are monotonic themselves, so they are checked together with
 //! monotonic reads.
 //!
+//! They also hold across keys: whoever reads a version has seen the earlier writes, or the earlier
+//! reads, of its writer, and must not read anything older afterwards.
+//!
 //! # What this leaves out
 //!
 //! Guarantees of all four together across sessions, which is causal consistency.
@@ -52,6 +55,51 @@ struct Session {
     read: BTreeMap<u32, Version>,
     last_write: Option<Version>,
     reads: Reads,
+    /// For each session whose writes it has read, the last of them, and the number of that read.
+    known: BTreeMap<u32, (Place, usize)>,
+    /// By key, the number of the last read.
+    read_at: BTreeMap<u32, usize>,
+}
+
+/// The position of an operation in the order of all operations, which agrees with that of its session.
+type Place = usize;
+
+/// What must be visible wherever a later write of the same session is.
+#[derive(Debug, Default)]
+struct Pasts {
+    /// The session and place of each write.
+    writers: BTreeMap<u32, (u32, Place)>,
+    /// By session, key and place, the version that was written or read there.
+    versions: BTreeMap<(u32, u32, Place), Version>,
+}
+
+impl Pasts {
+    fn new(name: &str, registers: &Registers<'_>, order: &[usize]) -> Self {
+        let (history, mut pasts) = (registers.history, Self::default());
+        let ops = order.iter().flat_map(|txn| history.ops(*txn).iter().map(move |op| (*txn, op)));
+        for (place, (txn, op)) in ops.enumerate() {
+            let about = history.transactions()[txn];
+            let past: Option<Version> = match *op {
+                TxnOp::Write(version) => {
+                    pasts.writers.insert(version.0, (about.process, place));
+                    Some(version).filter(|_| name == MONOTONIC_WRITES)
+                }
+                TxnOp::Read(_, version) if name == WRITES_FOLLOW_READS => {
+                    version.filter(|version| registers.is_written(*version))
+                }
+                TxnOp::Read(..) | TxnOp::Append(_) | TxnOp::ReadList(..) => None,
+            };
+            if let Some(version) = past.filter(|_| about.completed != super::NEVER) {
+                pasts.versions.insert((about.process, history.key_of(version).0, place), version);
+            }
+        }
+        pasts
+    }
+
+    /// The last version of a key in the past of a session, before a place.
+    fn last(&self, session: u32, key: u32, place: Place) -> Option<Version> {
+        self.versions.range((session, key, 0)..(session, key, place)).next_back().map(|(_, it)| *it)
+    }
 }
 
 /// A helper in the graph that stands for all that a session has read so far.
@@ -70,6 +118,9 @@ struct Check<'h> {
     name: &'static str,
     rule: Rule,
     edges: Edges,
+    /// Empty for the guarantees that concern only one session.
+    pasts: Pasts,
+    read_count: usize,
 }
 
 fn check(name: &'static str, registers: &Registers<'_>) -> Rule {
@@ -77,11 +128,17 @@ fn check(name: &'static str, registers: &Registers<'_>) -> Rule {
     let is_read = |op: &&TxnOp| matches!(op, TxnOp::Read(..));
     let reads = history.all_ops().iter().filter(is_read).count();
     let edges = Edges::new(history.version_count());
-    let mut check = Check { history, name, rule: Rule::new(name, reads), edges };
-    let mut sessions: BTreeMap<u32, Session> = BTreeMap::new();
     let mut order: Vec<usize> = (0..history.transactions().len()).collect();
     sort::by_key(&mut order, |txn| history.transactions()[*txn].invoked);
-    for txn in order.into_iter().filter(|txn| registers.committed[*txn]) {
+    order.retain(|txn| registers.committed[*txn]);
+    let pasts: Pasts = match name {
+        MONOTONIC_WRITES | WRITES_FOLLOW_READS => Pasts::new(name, registers, &order),
+        _ => Pasts::default(),
+    };
+    let mut check =
+        Check { history, name, rule: Rule::new(name, reads), edges, pasts, read_count: 0 };
+    let mut sessions: BTreeMap<u32, Session> = BTreeMap::new();
+    for txn in order {
         let about = history.transactions()[txn];
         let session = sessions.entry(about.process).or_default();
         // One of unknown outcome comes after the past of its session, but may take effect after whatever follows.
@@ -133,17 +190,32 @@ impl Check<'_> {
             READ_YOUR_WRITES => session.wrote.get(&key),
             _ => session.read.get(&key),
         };
-        let before = before.copied();
+        let mut known: Vec<Version> = Vec::from_iter(before.copied());
+        // What the session learned before its last read of the key is ordered through that read.
+        self.read_count += 1;
+        let last_read: usize = session.read_at.insert(key, self.read_count).unwrap_or(0);
+        let learned = session.known.iter().filter(|(_, (_, at))| *at >= last_read);
+        known.extend(
+            learned.filter_map(|(writer, (place, _))| self.pasts.last(*writer, key, *place)),
+        );
         let Some(version) = version else {
-            if let Some(before) = before {
-                let (key, value) = self.names(before);
+            if let Some(before) = known.first() {
+                let (key, value) = self.names(*before);
                 let name = name(txn);
                 self.rule
                     .broken(format!("{name} found nothing in {key}, its session knew {value}"));
             }
             return;
         };
-        self.before(before, version, Kind::Process);
+        for before in known {
+            self.before(Some(before), version, Kind::Process);
+        }
+        if let Some(&(writer, place)) = self.pasts.writers.get(&version.0) {
+            let last = session.known.entry(writer).or_insert((place, self.read_count));
+            if place > last.0 {
+                *last = (place, self.read_count);
+            }
+        }
         session.read.insert(key, version);
         if self.name == WRITES_FOLLOW_READS {
             let helper = self.reads_of(session);

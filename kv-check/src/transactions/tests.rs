@@ -280,6 +280,13 @@ fn sessions_have_guarantees() {
     assert_eq!(broken("0 ok wx1--0 ok wx2--1 ok rx2--1 ok rx1"), "monotonic-writes");
     assert_eq!(broken("0 ok wx1--1 ok rx1--1 ok wx2--2 ok rx2--2 ok rx1"), "writes-follow-reads");
     assert_eq!(broken("0 info wx1--0 ok rx"), "");
+    // Across keys, what a writer had done is visible to those who read its write.
+    assert_eq!(broken("0 ok wx1--0 ok wy1--1 ok ry1--1 ok rx"), "monotonic-writes");
+    assert_eq!(broken("0 ok wx1--0 ok wx2--0 ok wy1--1 ok ry1 rx1"), "monotonic-writes");
+    assert_eq!(broken("0 ok wx1--2 ok rx1--2 ok wy1--1 ok ry1--1 ok rx"), "writes-follow-reads");
+    assert_eq!(broken("0 ok wx1--0 ok wy1--1 ok rx--1 ok ry1"), "");
+    assert_eq!(broken("0 ok wy1--0 ok wx1--1 ok ry1--1 ok rx"), "");
+    assert_eq!(broken("0 info wx1--0 ok wy1--1 ok ry1--1 ok rx--2 ok rx1"), "");
     // A value that nobody wrote is the initial one.
     assert_eq!(broken("0 ok wx1--0 ok rx0"), "read-your-writes");
     // All reads count, not only the last one, and for all later writes.

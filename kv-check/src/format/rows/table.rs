@@ -110,6 +110,13 @@ fn syntax_error(error: &serde_json::Error) -> ParseError {
 }
 
 fn read_csv(text: &str, sink: &mut Sink<'_>) {
+    // Such a line would pass for the header of a table without rows, and so be left out silently.
+    if text.trim().lines().count() == 1 && !is_rows(text) {
+        return sink(Err(at_line(
+            1,
+            "expected JSON, or a CSV header with `client` and `start`".into(),
+        )));
+    }
     let mut builder = csv::ReaderBuilder::new();
     builder.delimiter(delimiter_of(header_of(text))).has_headers(false).flexible(true);
     let mut header: Option<csv::StringRecord> = None;
