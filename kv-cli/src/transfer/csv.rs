@@ -64,6 +64,13 @@ fn has_formula(text: &str) -> bool {
     !is_negative && text.split(';').any(is_formula)
 }
 
+/// The delimiter of a line like `sep=;`, with which spreadsheets begin a file.
+pub(super) fn announced_delimiter(line: &str) -> Option<char> {
+    let (name, rest) = line.trim_matches('"').split_once('=')?;
+    let mut rest = rest.chars();
+    rest.next().filter(|_| name.eq_ignore_ascii_case("sep") && rest.as_str().trim().is_empty())
+}
+
 /// The layout of a file, as its header shows it.
 pub(super) struct Table {
     dialect: Dialect,
@@ -113,8 +120,7 @@ impl Table {
                     return Ok(Self { dialect, header, places, title_count });
                 }
             }
-            // Spreadsheets announce their delimiter in this way.
-            above.extend((!line.starts_with("sep=")).then_some(line));
+            above.extend(announced_delimiter(&line).is_none().then_some(line));
         }
         Err(format!(
             "no header names the columns '{}', and the file begins with {}; load its rows with \
@@ -125,11 +131,17 @@ impl Table {
     }
 
     /// The layout of a file of keys and values that begins with `line`.
-    pub(super) fn without_header(line: &str, quotes: Option<Quotes>) -> Result<Self, String> {
-        let dialects = DELIMITERS.map(|delimiter| Dialect { delimiter, is_padded: false, quotes });
+    pub(super) fn without_header(
+        line: &str,
+        announced: Option<char>,
+        quotes: Option<Quotes>,
+    ) -> Result<Self, String> {
+        let delimiters: Vec<char> = announced.map_or_else(|| DELIMITERS.into(), |it| vec![it]);
+        let dialects =
+            delimiters.into_iter().map(|delimiter| Dialect { delimiter, is_padded: false, quotes });
         let fits =
             |it: &Dialect| it.split(line.to_owned(), || Ok(None)).is_ok_and(|row| row.len() == 2);
-        let [dialect] = dialects.into_iter().filter(fits).collect::<Vec<Dialect>>()[..] else {
+        let [dialect] = dialects.filter(fits).collect::<Vec<Dialect>>()[..] else {
             return Err(format!(
                 "cannot split the first line, {}, into two cells unambiguously; add a header",
                 quoted(line.as_bytes())

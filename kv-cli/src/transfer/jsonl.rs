@@ -118,8 +118,15 @@ pub(super) fn cell(json: &str) -> Result<Option<Bytes>, String> {
         let text: String = serde_json::from_str(json).map_err(|_| wrong("Unicode"))?;
         return Ok(Some(text.into()));
     }
-    let object: BTreeMap<String, String> = serde_json::from_str(json).unwrap_or_default();
-    Ok(match object.get("b64").filter(|_| object.len() == 1) {
+    let Members(members) = serde_json::from_str(json).unwrap_or(Members(Vec::new()));
+    if members.len() > 1 && members.iter().all(|(name, _)| name == "b64") {
+        return Err("the member \"b64\" appears twice".into());
+    }
+    let encoded: Option<String> = match &members[..] {
+        [(name, text)] if name == "b64" => serde_json::from_str(text.get()).ok(),
+        _ => None,
+    };
+    Ok(match encoded {
         Some(text) => Some(BASE64_STANDARD.decode(text).map_err(|_| wrong("base64"))?.into()),
         None => (json != "null").then(|| json.to_owned().into()),
     })

@@ -7,7 +7,7 @@ use kv_client::Bytes;
 use kv_transfer::record::{Item, Record};
 
 use super::columns::Columns;
-use super::csv::Table;
+use super::csv::{self, Table};
 use super::jsonl;
 use super::lines::Lines;
 use crate::args::{FileFormat, ImportArgs};
@@ -38,15 +38,16 @@ impl<'a, R: Read> Records<'a, R> {
         };
         let (mut lines, mut table): (Lines<R>, Option<Table>) = (Lines::new(source), None);
         let mut first: Option<String> = lines.next_filled()?;
-        // Spreadsheets announce their delimiter in this way.
-        let announces = |line: &String| line.strip_prefix("sep=").is_some_and(|it| it.len() == 1);
-        if args.no_header && first.as_ref().is_some_and(announces) {
+        let announced: Option<char> = first.as_deref().and_then(csv::announced_delimiter);
+        if args.no_header && announced.is_some() {
             first = lines.next_filled()?;
         }
         if let Some(first) = first {
             let is_json: bool = is_json(args, &first);
-            table =
-                args.no_header.then(|| Table::without_header(&first, args.quotes)).transpose()?;
+            table = args
+                .no_header
+                .then(|| Table::without_header(&first, announced, args.quotes))
+                .transpose()?;
             lines.give_back(first);
             if !is_json && table.is_none() {
                 table = Some(Table::find(&mut lines, columns, args.quotes)?);

@@ -55,6 +55,10 @@ fn a_row_that_could_be_the_header_stops_the_import() {
     import("--table known", "3,Cy\nid,name\n2,Bob\n").exits(2).says("look like rows");
     cluster.kv("import - --no-header").input("sep=;\nalone;1\n").succeeds();
     cluster.kv("get sep=").exits(1);
+    cluster.kv("import - --no-header").input("SEP=: \nprice:1,50\n").succeeds();
+    cluster.kv("get price").succeeds().prints("1,50\n");
+    let twice = r#"{"key":"a","value":{"b64":"QQ==","b64":"Qg=="}}"#;
+    cluster.kv("import - --format jsonl").input(twice).exits(2).says("appears twice");
     import("", "key,value,type,field,expires\nh,1,hash,f,\nh,2,,,2001-01-01T00:00:00Z\n")
         .exits(2)
         .says("has expired");

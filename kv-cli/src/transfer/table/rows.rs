@@ -141,10 +141,9 @@ impl Header {
                     .all(|title| title.width() < header.width() || title.begins_with("# "))
         };
         let keyed: Option<(usize, &Self)> = candidates.iter().enumerate().find(names_key);
-        let (first_at, first) = candidates
-            .iter()
-            .enumerate()
-            .find(|(_, header)| header.width() > 0 && !header.begins_with("sep="))?;
+        let (first_at, first) = candidates.iter().enumerate().find(|(_, header)| {
+            header.width() > 0 && !header.begins_with("sep=") && !header.begins_with("SEP=")
+        })?;
         if let Some((at, keyed)) = keyed {
             let is_table = first.width() > 1 && !first.begins_with("# ");
             let first_fits = is_table && first.fits(head);
