@@ -348,7 +348,8 @@ impl Invariants {
             format!("{diverged_count} of {misapplied_count} diverged states were detected");
         match misapplied.is_empty() && diverged_count == misapplied_count {
             _ if *misapplied_count == 0 => {
-                let how = "lower `faults.misapply.interval_seconds` or raise `run.safety_seconds`";
+                let how = "states are compared every 1,024 log entries, so raise `workload.rate_per_client` \
+                           or `run.safety_seconds`";
                 Check::invalid("divergence", format!("no divergence was injected: {how}"))
             }
             true => Check::pass("divergence", detail),

@@ -166,8 +166,9 @@ impl Oracle {
                 .map(|it| crate::engine::readable(&format!("{it:?}").replace('.', "")));
             let same: usize =
                 found.bytes().zip(expected.bytes()).take_while(|(one, other)| one == other).count();
+            // The excerpts must reach the difference.
             let from: usize =
-                found[..same].rfind("key value").unwrap_or_else(|| same.saturating_sub(40));
+                found[..same].rfind("key value").unwrap_or(0).max(same.saturating_sub(60));
             format!(
                 "{what} has `{:.90}` where the model has `{:.90}`",
                 &found[from..],
