@@ -489,7 +489,7 @@ fn a_file_of_one_line_is_not_left_out_of_a_history() {
     std::fs::write(folder.path().join("b.csv"), "client,start,end,key,op,input,output\n").unwrap();
     expect(&[&name], "", 0, "holds");
     std::fs::write(folder.path().join("b.csv"), "b,5,6,x,get,,7\n").unwrap();
-    expect(&[&name], "", 3, "a CSV header");
+    expect(&[&name], "", 2, "a CSV header");
 }
 
 #[test]
