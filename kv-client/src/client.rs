@@ -420,6 +420,8 @@ fn confine(call: &mut Call, keyspace: KeyspaceId) {
         | Call::Changes(..)
         | Call::ScanTagged(..)
         | Call::Inspect(..)
+        | Call::InspectReplica(..)
+        | Call::MapOf(_)
         | Call::ChangeKeyspace(_) => {}
     }
 }

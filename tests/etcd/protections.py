@@ -4,6 +4,8 @@ import json
 import os
 import re
 import sys
+from base64 import urlsafe_b64encode
+from hashlib import sha256
 from pathlib import Path
 
 import grpc
@@ -74,6 +76,19 @@ def passwords_and_tokens(cluster: Cluster) -> None:
         for node, url in enumerate(cluster.urls):
             cluster.client(node, token=token).call("Put", key=b"ann/a")
             assert Http(url, authorization=token).send("POST", "/v3/kv/range", {"key": "YW5uL2E="}).json()["kvs"]
+
+    # Neither a token nor its record reveals a secret, and a record cannot be forged.
+    stored = cluster.kv("--keyspace kv.system keys --prefix etcd/token/").split()
+    records = [cluster.kv(f"--keyspace kv.system get {key}").splitlines()[0] for key in stored]
+    assert len(stored) == 2 and not any(token[-20:] in "".join(stored + records) for token in tokens), stored
+    assert all(re.fullmatch("kvt_etcd_[0-9a-f]{48}", token) for token in tokens), tokens
+    assert all(cluster.kv(f"--keyspace kv.system ttl {key}").startswith(("1d", "1 d", "899", "900")) for key in stored)
+    forged = "kvt_etcd_" + "0" * 48
+    cluster.kv(f"--keyspace kv.system put etcd/token/{sha256(forged.encode()).hexdigest()} '{records[0]}'")
+    with rejected(*BAD_TOKEN):
+        cluster.client(token=forged).call("Range", key=b"ann/a")
+    encoded = "kve_" + urlsafe_b64encode(f"ann\0{PASSWORD}".encode()).decode().rstrip("=")  # As 0.4.0 issued them.
+    cluster.client(token=encoded).call("Put", key=b"ann/a")
 
     # A token counts for its own request, not for later ones on the connection.
     client = cluster.client(1, token=tokens[1])
@@ -201,12 +216,12 @@ def limits(cluster: Cluster) -> None:
         return {"success": [{"request_txn": nested(depth - 1)} if depth else put(b"limit/deep")]}
 
     ops = [put(b"limit/%d" % number) for number in range(129)]
-    for fields in ({"success": ops}, {"failure": ops}, {"compare": [{"key": b"a"}] * 129}, nested(9), nested(30)):
+    for fields in ({"success": ops}, {"failure": ops}, {"compare": [{"key": b"a"}] * 129}, nested(33), nested(45)):
         with rejected(*TOO_MANY_OPS):
             client.call("Txn", **fields)
     equal(client.values(b"limit/"), {})
     client.call("Txn", success=ops[:128])
-    client.call("Txn", **nested(7))
+    client.call("Txn", **nested(32))
     equal(len(client.values(b"limit/")), 129)
 
     malformed = client.channel.unary_unary("/etcdserverpb.KV/Put").future(b"\x0a\x7f", PATIENCE)
@@ -215,13 +230,49 @@ def limits(cluster: Cluster) -> None:
         equal(Http(cluster.urls[0], "root.user").send("POST", "/v3/kv/put", data=body).status_code, 400)
 
 
+def raised_limits(_: Cluster) -> None:
+    cluster = Cluster(1, tls=True, options="--etcd-max-txn-ops 1500 --etcd-max-request-bytes 8000000")
+    client, ops = cluster.client(), [put(b"%d" % number) for number in range(1501)]
+    watch, value = client.watch(key=b"large"), bytes(7_999_000)
+    client.call("Put", key=b"large", value=value)
+    assert watch.events(1)[0].kv.value == client.call("Range", key=b"large").kvs[0].value == value
+    client.call("Txn", compare=[{"key": b"0"}] * 1500, success=ops[:1500], failure=ops[:1500])
+    with rejected(*TOO_MANY_OPS):
+        client.call("Txn", success=ops)
+    kill(cluster.nodes[0])
+
+
+def call_options(cluster: Cluster) -> None:
+    client, gateway = cluster.client(), Http(cluster.urls[0], "root.user")
+
+    def put_compressed(value: bytes) -> None:
+        message = request("Put", {"key": b"gzip", "value": value})
+        client.stub("unary_unary", "Put")(message, PATIENCE, compression=grpc.Compression.Gzip)
+
+    put_compressed(b"a" * 100_000)
+    with rejected("RESOURCE_EXHAUSTED", "after decompression"):
+        put_compressed(bytes(50 << 20))
+    equal(client.values(b"gzip"), {b"gzip": b"a" * 100_000})
+    health = cluster.client(certificate="").channel.unary_unary("/grpc.health.v1.Health/Check")
+    equal(health(b"", PATIENCE), b"\x08\x01")
+
+    # This client keeps its connection, so only the deadline can remove it from the queue.
+    client.call("Lock", name=b"late", lease=client.call("LeaseGrant", TTL=600).ID)
+    response = gateway.send("POST", "/v3/lock/lock", {"name": "bGF0ZQ=="}, headers={"grpc-timeout": "1S"})
+    equal(response.json()["code"], grpc.StatusCode.DEADLINE_EXCEEDED.value[0])
+    until("the waiter to leave", lambda: len(client.values(b"late/")) == 1, 30)
+
+    equal(gateway.send("POST", "/v3/lease/grant", data='{"TTL": 10.0}').json()["TTL"], "10")
+    rounded = gateway.send("POST", "/v3/kv/range", data='{"key": "YQ==", "revision": 3.6842158095483e+15}')
+    assert "send it as a string" in rounded.json()["error"], rounded.text
+
+
 def unimplemented(cluster: Cluster) -> None:
     client = cluster.client()
     for method in "Snapshot MemberAdd MemberRemove UserAdd RoleAdd AuthDisable".split():
         with rejected("UNIMPLEMENTED", "kv "):
             client.call(method)
-    with rejected("UNIMPLEMENTED", "automatically"):
-        client.call("Defragment")
+    assert client.call("Defragment").header.revision
     for path in ("/etcdserverpb.KV/RangeStream", "/etcdserverpb.Maintenance/HashKV", "/no.Such/Method"):
         with rejected("UNIMPLEMENTED"):
             client.channel.unary_unary(path)(b"", PATIENCE)
@@ -303,7 +354,7 @@ def shutdown_and_quorum_loss(cluster: Cluster) -> None:
     equal(cluster.nodes[0].wait(PATIENCE), 0)
 
     kill(cluster.nodes[1])
-    with rejected("UNAVAILABLE", "etcdserver: no leader"):
+    with rejected("UNAVAILABLE", "cannot reach a quorum"):
         isolated.events(1)
     until("a failing health check", lambda: Http(cluster.urls[2]).send("GET", "/health").status_code == 503)
     cluster.restart(0, 1)
@@ -316,6 +367,6 @@ if __name__ == "__main__":
     with workspace():
         run_checks(
             Cluster(3, tls=True, options=PATIENT), certificates, passwords_and_tokens, permissions, watch_permissions,
-            rate_limits, metrics, limits, unimplemented, slow_watcher, backup_and_restore, *slow,
-            shutdown_and_quorum_loss,
+            rate_limits, metrics, limits, raised_limits, call_options, unimplemented, slow_watcher, backup_and_restore,
+            *slow, shutdown_and_quorum_loss,
         )

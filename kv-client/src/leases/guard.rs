@@ -107,6 +107,8 @@ impl Guard {
             | Call::ScanTagged(..)
             | Call::GetMany(_)
             | Call::Inspect(..)
+            | Call::InspectReplica(..)
+            | Call::MapOf(_)
             | Call::ListAt { .. }
             | Call::Select(_)
             | Call::SelectOn(..)

@@ -237,6 +237,14 @@ pub(crate) struct StartArgs {
     /// the node's own host in place of a wildcard.
     #[arg(long, value_name = "HOST:PORT", requires = "etcd")]
     pub(crate) etcd_advertise: Option<String>,
+    /// The largest request of the etcd API, up to 8,000,000 bytes.
+    #[arg(long, value_name = "BYTES", default_value_t = kv_etcd::Limits::default().request_bytes as u32)]
+    #[arg(value_parser = clap::value_parser!(u32).range(1..=8_000_000))]
+    pub(crate) etcd_max_request_bytes: u32,
+    /// The most comparisons of an etcd transaction, and the most operations of each branch, up to 4,096.
+    #[arg(long, value_name = "COUNT", default_value_t = kv_etcd::Limits::default().txn_operations as u32)]
+    #[arg(value_parser = clap::value_parser!(u32).range(1..=4_096))]
+    pub(crate) etcd_max_txn_ops: u32,
     /// How long a Redis, HTTP or etcd request waits for a leader, from 1 to 20. Keep it below your clients' retry
     /// timeout, or both a request and its retry may run.
     #[arg(long, value_name = "SECONDS", default_value_t = kv_gate::LEADER_WAIT_DEFAULT.as_secs())]

@@ -67,6 +67,8 @@ pub(crate) struct Settings {
     pub(crate) etcd: Vec<SocketAddr>,
     /// Its address in etcd's member list, if that is known before the port is open.
     pub(crate) etcd_advertise: Option<Address>,
+    /// The limits of its requests.
+    pub(crate) etcd_limits: kv_etcd::Limits,
     /// Time for which a request at these three ports waits for a leader.
     pub(crate) leader_wait: Duration,
     /// The failure domain of the node.
@@ -263,6 +265,10 @@ impl StartArgs {
             http_hosts,
             etcd,
             etcd_advertise,
+            etcd_limits: kv_etcd::Limits {
+                request_bytes: self.etcd_max_request_bytes as usize,
+                txn_operations: self.etcd_max_txn_ops as usize,
+            },
             leader_wait: Duration::from_secs(self.leader_wait),
             zone: self.zone,
             backups,

@@ -57,7 +57,7 @@ fn size(directory: &Path) -> u64 {
 }
 
 /// The resident memory, on Linux.
-fn memory() -> Option<u64> {
+pub(crate) fn memory() -> Option<u64> {
     let pages: u64 =
         fs::read_to_string("/proc/self/statm").ok()?.split(' ').nth(1)?.parse().ok()?;
     Some(pages * rustix::param::page_size() as u64)

@@ -47,6 +47,15 @@ impl Visitor {
         &mut self,
         credentials: Option<&Credentials>,
     ) -> Result<Login, Refusal> {
+        self.log_in_as(credentials, None).await
+    }
+
+    /// The same, but if the port has issued the credentials itself, `verified` is the login that they stand for.
+    pub(crate) async fn log_in_as(
+        &mut self,
+        credentials: Option<&Credentials>,
+        verified: Option<Login>,
+    ) -> Result<Login, Refusal> {
         if credentials.is_none() && self.origin.names.is_empty() {
             return Ok(Login::ANONYMOUS);
         }
@@ -67,7 +76,7 @@ impl Visitor {
         }
         let checked: Result<Login, Refusal> = match (credentials, &self.origin.names[..]) {
             // On the heap, because there are many quiet connections and a login is soon over.
-            (Some(credentials), _) => Box::pin(self.check(&access, credentials)).await,
+            (Some(credentials), _) => Box::pin(self.check(&access, credentials, verified)).await,
             // An authority may give certificates to programs that log in by other means, or not at all.
             (None, [name]) => match access.named(name) {
                 Some((user, _)) => Ok(Login { user, credential: Login::NO_SECRET }),
@@ -138,13 +147,20 @@ impl Visitor {
         self.audited(ANONYMOUS, refusal)
     }
 
-    async fn check(&self, access: &Access, given: &Credentials) -> Result<Login, Refusal> {
+    async fn check(
+        &self,
+        access: &Access,
+        given: &Credentials,
+        verified: Option<Login>,
+    ) -> Result<Login, Refusal> {
         let from = self.origin.address.ip().to_canonical();
         if !self.origin.has_tls && !from.is_loopback() {
             return Err(Refusal::last(
                 Refusal::NO_LOGIN,
                 "a password or token from another machine is accepted only with TLS",
             ));
+        } else if let Some(login) = verified {
+            return Ok(login);
         } else if given.secret.len() > Credentials::SECRET_BYTES_MAX {
             return Err(wrong());
         } else if !given.is_token() {

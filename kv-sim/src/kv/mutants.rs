@@ -3,6 +3,7 @@
 //! Mutants of the storage that are not here are found by its own tests.
 
 use kv_core::mutants::Mutant as Core;
+use kv_etcd::mutants::Mutant as Etcd;
 use kv_gate::mutants::Mutant as Gate;
 use kv_sql::mutants::Mutant as Sql;
 use kv_storage::mutants::Mutant as Storage;
@@ -375,6 +376,8 @@ pub(super) const ALL: &[Mutant] = mutants! {
     Core::EtcdProgressEarly: "etcd/calm", 0, "etcd";
     Core::EtcdLeaseExpiresEarly: "etcd/calm", 0, "etcd";
     Core::EtcdLockSkipsHolder: "etcd/calm", 0, "etcd";
+    Etcd::EtcdCompactedAtPresent: "etcd/calm", 0, "etcd";
+    Etcd::ReplicaPagesDiffer: "etcd/calm", 0, "etcd";
     Storage::DirectorySyncSkipped: "storage/torn-writes", 0, "false-damage";
     Storage::FlushWithoutApplied: "storage/torn-writes", 0, "false-damage";
     Storage::TombstoneDroppedEarly: "storage/torn-writes", 0, "same-states";
@@ -462,11 +465,12 @@ mod tests {
     }
 
     #[test]
-    fn every_mutant_of_redis_and_sql_is_in_the_table() {
+    fn every_mutant_of_a_layer_is_in_the_table() {
         let redis = super::Gate::ALL.iter().map(|declared| declared.id());
         let transfer = super::Transfer::ALL.iter().map(|declared| declared.id());
-        for id in redis.chain(transfer).chain(super::Sql::ALL.iter().map(|declared| declared.id()))
-        {
+        let sql = super::Sql::ALL.iter().map(|declared| declared.id());
+        let etcd = super::Etcd::ALL.iter().map(|declared| declared.id());
+        for id in redis.chain(transfer).chain(sql).chain(etcd) {
             assert!(ALL.iter().any(|mutant| mutant.id == id), "{id}");
         }
     }

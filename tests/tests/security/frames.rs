@@ -85,6 +85,7 @@ pub(super) fn all(name: &'static str) -> Vec<(&'static str, Request)> {
         ("status", Request::Levels),
         ("status", Request::Timestamp),
         ("status", Request::Time),
+        ("status", inspect(Inspection::ReplicaCatalog)),
         ("status", Request::Keyspaces),
         ("status", Request::Schema),
         ("status", Request::OpenSession { nonce: 1 }),
@@ -94,6 +95,7 @@ pub(super) fn all(name: &'static str) -> Vec<(&'static str, Request)> {
         ("reads", Request::Read { shard, epoch, key: key() }),
         ("reads", Request::ReadMany { keys: vec![key()], time: ReadTime::Newest }),
         ("reads", inspect(Inspection::RandomFields { key: key(), count: 1, seed: 0 })),
+        ("scans", inspect(Inspection::ReplicaPage(range(), limit))),
         ("scans", inspect(Inspection::Elements(KeyspaceId::DEFAULT, vec![(key().bytes, look())]))),
         ("reads", Request::ReadAt { shard, epoch, at, key: key() }),
         (

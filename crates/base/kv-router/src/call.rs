@@ -199,6 +199,11 @@ pub enum Call {
     Inspect(ShardId, Timestamp, Box<Inspection>),
     /// Cluster time and the wall clocks. Nodes before 0.5.0 tell only cluster time.
     Time,
+    /// [`Call::Inspect`] for one node's replica, with an inspection [that is for one](Inspection::is_for_replica).
+    /// Nodes before 0.5.0 refuse it.
+    InspectReplica(Address, ShardId, Timestamp, Box<Inspection>),
+    /// [`Call::Map`] for one node, so that no time is lost on nodes that are down.
+    MapOf(Address),
 }
 
 /// A successful answer.
@@ -347,6 +352,8 @@ impl Call {
             Self::Status { address } | Self::Report { address } | Self::Holdings(address, _) => {
                 (Target::Node(address), Kind::Ask)
             }
+            Self::InspectReplica(address, ..) => (Target::Node(address), Kind::Read),
+            Self::MapOf(address) => (Target::Node(address), Kind::Ask),
             Self::Meeting(request) => {
                 (request.key().map_or(Target::Shard(ShardId::META), Target::Key), Kind::Ask)
             }
@@ -418,6 +425,9 @@ impl Call {
             Self::Inspect(_, at, inspection) => {
                 ClientRequest::Inspect { shard, epoch, at: *at, inspection: inspection.clone() }
             }
+            &Self::InspectReplica(_, shard, at, ref inspection) => {
+                ClientRequest::Inspect { shard, epoch, at, inspection: inspection.clone() }
+            }
             Self::Keyspaces => ClientRequest::Keyspaces,
             Self::Schema => ClientRequest::Schema,
             Self::Time => ClientRequest::Time,
@@ -451,7 +461,7 @@ impl Call {
             }
             Self::Status { .. } => ClientRequest::Status,
             Self::Report { .. } => ClientRequest::Report,
-            Self::Map => ClientRequest::Map,
+            Self::Map | Self::MapOf(_) => ClientRequest::Map,
             Self::Admin(request) => ClientRequest::Admin(request.clone()),
             Self::AddMember { incarnation, address, newest } => {
                 let (incarnation, newest) = (*incarnation, *newest);
@@ -497,11 +507,16 @@ impl Call {
                 Self::ScanAt { .. } | Self::ListAt { .. } | Self::Select(_) | Self::SelectOn(..),
                 ClientReply::Page(page),
             ) => Answer::Page(page),
-            (Self::ScanTagged(..), ClientReply::Page(page)) => Answer::Page(page),
+            (Self::ScanTagged(..) | Self::InspectReplica(..), ClientReply::Page(page)) => {
+                Answer::Page(page)
+            }
             (Self::Changes(..), ClientReply::Changes(changes)) => Answer::Changes(changes),
             (Self::Write(_), ClientReply::Written(result)) => Answer::Written(result),
             (
-                Self::Run { .. } | Self::ChangeKeyspace(_) | Self::Inspect(..),
+                Self::Run { .. }
+                | Self::ChangeKeyspace(_)
+                | Self::Inspect(..)
+                | Self::InspectReplica(..),
                 ClientReply::Done(done) | ClientReply::Written(WriteResult::Done(done)),
             ) => Answer::Done(done),
             (Self::GetMany(_), ClientReply::ReadMany(lookups)) => Answer::Lookups(lookups),
@@ -526,7 +541,7 @@ impl Call {
             }
             (Self::Status { .. }, ClientReply::Status(status)) => Answer::Status(status),
             (Self::Report { .. }, reply) => Answer::Report(reply.into_report()?.into()),
-            (Self::Map, ClientReply::Map(view)) => Answer::Map(view),
+            (Self::Map | Self::MapOf(_), ClientReply::Map(view)) => Answer::Map(view),
             (Self::Admin(AdminRequest::AddNode { .. }), ClientReply::MemberAdded(added)) => {
                 Answer::Admin((*added).into())
             }

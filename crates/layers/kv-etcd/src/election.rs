@@ -3,6 +3,8 @@
 //! Each contender creates the key `NAME/LEASE`, and the one with the lowest create revision holds the lock. Many
 //! clients run this recipe themselves, so the store's own locks would not exclude them.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use kv_task::{Store, race};
 use kv_types::access::Right;
@@ -22,6 +24,8 @@ use crate::status::{Code, Result, Status};
 
 /// The TTL in seconds of the lease that a contender gets if it names none.
 const DEFAULT_TTL: i64 = 60;
+/// The pause of a waiting contender after an error.
+const OUTAGE_PAUSE: Duration = Duration::from_millis(500);
 
 fn contenders(name: &[u8]) -> Span {
     Span { key: [name, b"/"].concat().into(), end: [name, b"0"].concat().into() }
@@ -59,9 +63,8 @@ fn required(leader: Option<LeaderKey>) -> Result<LeaderKey> {
 impl<S: Store + 'static> Session<S> {
     /// `Election.Campaign`, and `Lock.Lock` with an empty value.
     ///
-    /// `interrupted` ends the wait. After [`Status::CANCELLED`] the contender leaves the queue. After
-    /// any other error it
-    /// keeps its place, because its client may already be retrying at another node.
+    /// `interrupted` ends the wait, and an outage does not. After [`Status::CANCELLED`] the contender leaves the queue.
+    /// After any other error it keeps its place, because its client may already be retrying at another node.
     pub async fn campaign(
         &self,
         hub: &Hub<S>,
@@ -99,7 +102,8 @@ impl<S: Store + 'static> Session<S> {
             .create_revision;
         let is_new: bool = rev == entered.header.unwrap_or_default().revision;
         let leader = LeaderKey { name, key, rev, lease };
-        let header = race(self.await_turn(hub, &leader), async { Err(interrupted.await) }).await;
+        let header =
+            race(self.await_turn_patiently(hub, &leader), async { Err(interrupted.await) }).await;
         // An earlier call with the same lease may hold the lock. If the delete fails, the key ends with its lease.
         if header == Err(Status::CANCELLED) && is_new {
             _ = self
@@ -107,6 +111,21 @@ impl<S: Store + 'static> Session<S> {
                 .await;
         }
         Ok(CampaignResponse { header: header?, leader: Some(leader) })
+    }
+
+    async fn await_turn_patiently(
+        &self,
+        hub: &Hub<S>,
+        own: &LeaderKey,
+    ) -> Result<Option<ResponseHeader>> {
+        loop {
+            match self.await_turn(hub, own).await {
+                Err(status) if status.is_temporary() || status == Status::COMPACTED => {
+                    self.store.sleep(OUTAGE_PAUSE).await;
+                }
+                result => return result,
+            }
+        }
     }
 
     async fn await_turn(&self, hub: &Hub<S>, own: &LeaderKey) -> Result<Option<ResponseHeader>> {

@@ -108,6 +108,27 @@ impl<S: Store + 'static> Etcd<S> {
         }
     }
 
+    /// The timestamp of the first change after `after`, or `until` if there is none before it.
+    pub(crate) async fn first_change(
+        &self,
+        span: &Span,
+        after: Timestamp,
+        until: Timestamp,
+    ) -> Result<Timestamp> {
+        let mut from = Position::behind(after);
+        loop {
+            let range = span.stored(self.keyspace);
+            let question = Question { range, from, until: Some(until), wants_values: false };
+            let page =
+                answer::changes(self.store.call(Call::Changes(self.shard, question.into())).await?);
+            match page.changes.first() {
+                Some((at, _)) => return Ok(until.min(*at)),
+                None if page.next.mark() >= until => return Ok(until),
+                None => from = page.next,
+            }
+        }
+    }
+
     /// The events of the first revisions, with their previous values if `has_previous` is set.
     pub(crate) async fn batch(
         &self,
@@ -128,8 +149,16 @@ impl<S: Store + 'static> Etcd<S> {
                     batch.mark = *last;
                     break 'all;
                 }
-                let event: Event = event?;
-                batch.reserved.add(event.size())?;
+                let event: Event =
+                    match event.and_then(|it| batch.reserved.add(it.size()).map(|()| it)) {
+                        Ok(event) => event,
+                        // The earlier revisions are delivered, so that an error always concerns the first one.
+                        Err(status) => {
+                            batch.events.retain(|(earlier, _)| earlier < at);
+                            batch.mark = batch.events.last().ok_or(status)?.0;
+                            break 'all;
+                        }
+                    };
                 batch.keys.push(change.key.slice(TAG.len()..));
                 batch.events.push((*at, event));
             }

@@ -27,7 +27,7 @@ pub fn unframe(received: &mut BytesMut, bytes_max: usize) -> Result<Option<Bytes
     if flag != 0 {
         return Err(Status::new(
             Code::UNIMPLEMENTED,
-            "compressed messages are not supported; turn compression off",
+            "this compression is not supported; use gzip or none",
         ));
     } else if length > bytes_max {
         let text: String =

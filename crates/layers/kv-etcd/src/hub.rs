@@ -23,7 +23,7 @@ use crate::status::{Result, Status};
 
 /// How often the position of an idle reader moves, which keeps it within the feed's retention.
 const IDLE_INTERVAL: Duration = Duration::from_secs(1);
-/// For how long the reader retries before it sends the clients to other nodes.
+/// For how long the reader may be stuck before it sends the clients to other nodes.
 const OUTAGE_MAX: Duration = Duration::from_secs(10);
 /// The most bytes of events that are kept.
 const RECENT_BYTES_MAX: usize = 16 << 20;
@@ -38,6 +38,7 @@ pub struct Hub<S> {
 
 struct State {
     recent: Recent<Batch>,
+    /// The error for waiting watches. Any but [`Status::RESET`] ends when the reader moves again.
     failure: Option<Status>,
     waiters: BTreeMap<u64, Waker>,
     last_waiter: u64,
@@ -57,35 +58,56 @@ impl<S: Store + 'static> Hub<S> {
         Ok(Self { etcd, state: Mutex::new(state), wants_previous: Arc::default() })
     }
 
-    /// Reads the feed until that fails, which ends all watches of the hub. Their clients then resume.
+    /// Reads the feed until it is removed, which ends all watches of the hub. Their clients then resume.
     ///
     /// NB: without a runtime, poll it before the watches and in the same task, because wakers do nothing there.
     pub async fn run(&self) -> Status {
         let (store, mut moved_at): (&S, Instant) = (&self.etcd.store, self.etcd.store.now());
-        let failure: Status = loop {
+        loop {
             let (before, began): (Timestamp, Instant) = (self.mark(), store.now());
             let result: Result = match began >= moved_at + IDLE_INTERVAL {
                 true => self.reach_now().await,
                 false => self.advance(None).await,
             };
             match result {
-                Err(status) if status == Status::RESET => break status,
-                // The reader is not tied to any watch, so its own lag must not look like a compaction.
-                Err(status) if !status.is_temporary() || began >= moved_at + OUTAGE_MAX => {
-                    break Status::NO_LEADER;
+                Err(status) if status == Status::RESET => {
+                    self.set_failure(Some(Status::RESET));
+                    return status;
                 }
-                _ if self.mark() > before => moved_at = store.now(),
-                _ => store.sleep((began + PAUSE).saturating_since(store.now())).await,
+                Err(status) if !status.is_temporary() => self.skip_ahead().await,
+                _ => {}
             }
-        };
+            if self.mark() > before {
+                moved_at = store.now();
+                self.set_failure(None);
+                continue;
+            } else if began >= moved_at + OUTAGE_MAX {
+                self.set_failure(Some(Status::NO_LEADER));
+            }
+            store.sleep((began + PAUSE).saturating_since(store.now())).await;
+        }
+    }
+
+    fn set_failure(&self, failure: Option<Status>) {
         let mut state = locked(&self.state);
+        if failure.is_some() {
+            state.wake_all();
+        }
+        state.failure = failure;
+    }
+
+    /// Leaves events that are gone or too large to the watches, which read the feed themselves. Only those that need
+    /// them are cancelled.
+    async fn skip_ahead(&self) {
+        let Ok(now) = catalog::timestamp(&self.etcd.store).await else { return };
+        let mut state = locked(&self.state);
+        state.recent = Recent::new(now.max(state.recent.mark));
         state.wake_all();
-        state.failure.insert(failure).clone()
     }
 
     /// Returns true once [`Hub::run`] has ended.
     pub fn has_failed(&self) -> bool {
-        locked(&self.state).failure.is_some()
+        locked(&self.state).failure == Some(Status::RESET)
     }
 
     /// The timestamp up to which the hub has read.

@@ -88,6 +88,18 @@ fn find<'a>(name: &str, object: &'a Value) -> Option<&'a Value> {
     )
 }
 
+/// The text of an integer, which may also be written like `10.0`.
+fn digits(value: &Value) -> Result<String, String> {
+    match value.as_f64().filter(|number| value.is_f64() && number.fract() == 0.0) {
+        // Lua prints only 14 digits. A watch from a rounded revision would skip events silently.
+        Some(number) if number.abs() >= 1e14 => {
+            Err("a number this large may have been rounded; send it as a string".into())
+        }
+        Some(number) => Ok((number as i64).to_string()),
+        None => Ok(value.to_string().trim_matches('"').into()),
+    }
+}
+
 macro_rules! integers {
     ($($type:ty),*) => {$(
         impl Json for $type {
@@ -96,7 +108,7 @@ macro_rules! integers {
             }
 
             fn read(value: &Value, _: Names) -> Result<Self, String> {
-                value.to_string().trim_matches('"').parse().map_err(|_| "expected an integer".into())
+                digits(value)?.parse().map_err(|_| "expected an integer".into())
             }
         }
     )*};

@@ -8,7 +8,7 @@
 //! - [`session`]: the state of a port and of a request. [`memory`]: their budget. [`members`]: the ports of a cluster.
 //! - [`txn`]: the interpreter for all reads and writes, with [`validate`], [`plan`], [`range`] and [`span`].
 //! - [`watch`]: watch streams. [`hub`]: the reader that they share. [`events`]: reading the change feed.
-//! - [`lease`], [`election`] and [`compaction`].
+//! - [`lease`], [`election`] and [`compaction`]. [`replica`]: reads without a quorum.
 //!
 //! # Invariants
 //!
@@ -25,8 +25,11 @@ mod lease;
 pub mod members;
 mod memory;
 pub mod messages;
+#[doc(hidden)]
+pub mod mutants;
 mod plan;
 mod range;
+mod replica;
 mod session;
 mod span;
 mod status;
@@ -38,9 +41,10 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 pub use hub::Hub;
 pub use memory::{Memory, Reservation};
+pub use replica::Replica;
 pub use session::{Etcd, Permissions, Session};
 pub use status::{Code, Result, Status};
-pub use validate::{REQUEST_BYTES_MAX, check_import, check_txn_size};
+pub use validate::{Limits, REQUEST_BYTES_MAX, check_import, check_txn_size};
 pub use watch::Peer;
 
 /// The etcd version that we report. Kubernetes trusts progress notifications only from versions that it knows.

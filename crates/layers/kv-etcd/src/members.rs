@@ -24,9 +24,13 @@ pub async fn publish<S: Store + 'static>(store: &S, incarnation: Incarnation, ur
     Ok(())
 }
 
-/// The members that have published a URL. Clients ask before they log in, so this reveals nothing else.
+/// The members that have published a URL. Clients ask before they log in, so this reveals only addresses.
 pub async fn list<S: Store>(store: &S, member_id: u64) -> Result<MemberListResponse> {
     check_level(store).await?;
+    published(store, member_id).await
+}
+
+pub(crate) async fn published<S: Store>(store: &S, member_id: u64) -> Result<MemberListResponse> {
     let map = answer::map(store.call(Call::Map).await?).map;
     let system: KeyspaceId = catalog::keyspaces(store)
         .await?
@@ -42,12 +46,14 @@ pub async fn list<S: Store>(store: &S, member_id: u64) -> Result<MemberListRespo
         if let Some(Value::String(url)) =
             found.map(|found| found.value).filter(|_| map.is_active(member.id))
         {
-            let client_urls: Vec<String> = vec![String::from_utf8_lossy(&url).into_owned()];
+            let url: String = String::from_utf8_lossy(&url).into_owned();
+            // Some tools take the first peer URL without checking that there is one.
+            let (scheme, _) = url.split_once("://").unwrap_or_default();
             members.push(Member {
                 id: member.id.0,
                 name: member.id.to_string(),
-                client_urls,
-                ..Member::default()
+                peer_urls: vec![format!("{scheme}://{}", member.address.0)],
+                client_urls: vec![url],
             });
         }
     }
@@ -70,16 +76,15 @@ impl<S: Store + 'static> Etcd<S> {
             .get(&self.keyspace)
             .map_or(0, |it| it.cast_signed());
         let leaders = answer::map(self.store.call(Call::Map).await?).leaders;
+        let leader = leaders.iter().find(|(shard, _)| *shard == self.shard);
         let index: u64 = header.as_ref().map_or(0, |header| header.revision.cast_unsigned());
         Ok(StatusResponse {
             header,
             version: VERSION.into(),
             db_size,
             db_size_in_use: db_size,
-            leader: leaders
-                .iter()
-                .find(|(shard, _)| *shard == self.shard)
-                .map_or(0, |(_, node)| node.0),
+            leader: leader.map_or(0, |(_, node)| node.0),
+            errors: Vec::from_iter(leader.is_none().then(|| Status::NO_LEADER.to_string())),
             term: TERM,
             raft_index: index,
             raft_applied_index: index,

@@ -84,6 +84,7 @@ enumerations! {
     event_type: PUT = 0, DELETE = 1;
     filter_type: NOPUT = 0, NODELETE = 1;
     alarm_action: GET = 0, ACTIVATE = 1, DEACTIVATE = 2;
+    serving_status: UNKNOWN = 0, SERVING = 1;
 }
 
 messages! {
@@ -158,8 +159,11 @@ messages! {
     MemberListResponse { 1 header: ResponseHeader, 2 members: [Member] }
     StatusResponse {
         1 header: ResponseHeader, 2 version: String, 3 db_size: i64, 4 leader: u64, 5 raft_index: u64, 6 term: u64,
-        7 raft_applied_index: u64, 9 db_size_in_use: i64
+        7 raft_applied_index: u64, 8 errors: [String], 9 db_size_in_use: i64
     }
+
+    HealthCheckRequest { 1 service: String }
+    HealthCheckResponse { 1 status: (enum serving_status) }
 }
 
 /// Lets each kind of request be an operation of a transaction.

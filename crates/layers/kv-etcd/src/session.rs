@@ -7,6 +7,7 @@ use bytes::Bytes;
 use kv_router::Call;
 use kv_task::{Store, answer, catalog};
 use kv_types::access::{Right, UserId};
+use kv_types::cluster::ClusterMap;
 use kv_types::feed::Feed;
 use kv_types::id::{KeyspaceId, ShardId, Timestamp};
 use kv_types::keyspace::{Keyspace, KeyspaceChange, Setting};
@@ -21,6 +22,7 @@ use crate::messages::ResponseHeader;
 use crate::range::Counts;
 use crate::span::{self, Span};
 use crate::status::{Code, Result, Status};
+use crate::validate::Limits;
 
 /// The Raft term that we report. It is constant because Patroni avoids a node whose term is lower than another's.
 pub(crate) const TERM: u64 = 1;
@@ -40,6 +42,7 @@ pub struct Etcd<S> {
     pub(crate) shard: ShardId,
     pub(crate) shard_count: u32,
     pub(crate) memory: Memory,
+    pub(crate) limits: Limits,
     pub(crate) counts: Mutex<Counts>,
     header: ResponseHeader,
     last_lease_id: AtomicU64,
@@ -59,36 +62,56 @@ pub struct Session<S> {
 impl<S: Store + 'static> Etcd<S> {
     /// Finds the keyspace and its change feed, and creates them if necessary. `store` needs all permissions.
     pub async fn open(store: S, member_id: u64, memory: Memory) -> Result<Arc<Self>> {
+        Self::open_with(store, member_id, memory, Limits::default()).await
+    }
+
+    /// The same with other limits than etcd's defaults.
+    pub async fn open_with(
+        store: S,
+        member_id: u64,
+        memory: Memory,
+        limits: Limits,
+    ) -> Result<Arc<Self>> {
         check_level(&store).await?;
-        let Leases { system, shard_count, .. } = Leases::open(store.clone()).await?;
+        let system: KeyspaceId = Leases::open(store.clone()).await?.system;
         let keyspace: KeyspaceId = open_keyspace(&store, system).await?;
         let feed: Option<Feed> = catalog::schema(&store).await?.schema.feed(keyspace);
         // Continuous backup may have been first with a feed that has only keys.
         if !feed.is_some_and(|feed| feed.has_values) {
             kv_watch::set_feed(&store, keyspace, Some(Feed::default())).await?;
         }
-        let cluster_id: u64 = answer::map(store.call(Call::Map).await?).map.cluster.0 as u64;
-        let header = ResponseHeader { cluster_id, member_id, revision: 0, raft_term: TERM };
-        let shard: ShardId = ring::shard_of(&span::stored(keyspace, b""), shard_count);
+        let map: ClusterMap = answer::map(store.call(Call::Map).await?).map;
+        let started: i64 = revision::of(catalog::timestamp(&store).await?);
+        let mut etcd = Self::new(store, [keyspace, system], &map, member_id, memory, limits);
         // Like etcd's, lease ids consist of the member, the time at which it has started, and a counter.
-        let last_lease_id = AtomicU64::new(
-            member_id << 53 | revision::of(catalog::timestamp(&store).await?).cast_unsigned(),
-        );
-        let etcd = Self {
-            store,
-            keyspace,
-            system,
-            shard,
-            shard_count,
-            memory,
-            counts: Mutex::default(),
-            header,
-            last_lease_id,
-        };
+        etcd.last_lease_id = AtomicU64::new(member_id << 53 | started.cast_unsigned());
         // A write that reached the shard before the feed would be missing from watches.
         etcd.await_feed().await?;
         etcd.compacted().await?;
         Ok(Arc::new(etcd))
+    }
+
+    pub(crate) fn new(
+        store: S,
+        [keyspace, system]: [KeyspaceId; 2],
+        map: &ClusterMap,
+        member_id: u64,
+        memory: Memory,
+        limits: Limits,
+    ) -> Self {
+        let (cluster_id, shard_count): (u64, u32) = (map.cluster.0 as u64, map.shard_count());
+        Self {
+            store,
+            keyspace,
+            system,
+            shard: ring::shard_of(&span::stored(keyspace, b""), shard_count),
+            shard_count,
+            memory,
+            limits,
+            counts: Mutex::default(),
+            header: ResponseHeader { cluster_id, member_id, revision: 0, raft_term: TERM },
+            last_lease_id: AtomicU64::default(),
+        }
     }
 
     /// Begins a request. `store` acts as `user`, who owns the leases that it names.

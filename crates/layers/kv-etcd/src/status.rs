@@ -21,6 +21,7 @@ impl Code {
     pub const CANCELLED: Self = Self(1);
     pub const UNKNOWN: Self = Self(2);
     pub const INVALID: Self = Self(3);
+    pub const DEADLINE: Self = Self(4);
     pub const NOT_FOUND: Self = Self(5);
     pub const DENIED: Self = Self(7);
     pub const EXHAUSTED: Self = Self(8);
@@ -31,7 +32,8 @@ impl Code {
     pub const UNAUTHENTICATED: Self = Self(16);
 }
 
-/// A failed request. *Nothing was changed,* except that after [`Status::TIMED_OUT`] *the outcome is unknown.*
+/// A failed request. *Nothing was changed,* except that after [`Status::TIMED_OUT`] and [`Status::DEADLINE`] *the
+/// outcome is unknown.*
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Status {
     pub code: Code,
@@ -70,10 +72,12 @@ impl Status {
         STOPPED: UNAVAILABLE "etcdserver: server stopped",
         TIMED_OUT: UNAVAILABLE "etcdserver: request timed out",
         CANCELLED: CANCELLED "etcdserver: request canceled",
+        DEADLINE: DEADLINE "context deadline exceeded",
         SESSION_EXPIRED: UNKNOWN "mutex: session is expired",
         NOT_ELECTED: UNKNOWN "election: not leader",
         NOBODY_ELECTED: UNKNOWN "election: no leader",
         // etcd has none of these.
+        NO_QUORUM: UNAVAILABLE "this node cannot reach a quorum; retry, or use another node",
         ABORTED: UNAVAILABLE "the request conflicted with other transactions and changed nothing; retry it",
         RESET: UNAVAILABLE "the keyspace 'etcd' or its change feed was removed; retry the request",
         DROPPED: UNAVAILABLE "the keyspace 'etcd' was dropped; run 'kv keyspace undrop' or 'kv keyspace create'",

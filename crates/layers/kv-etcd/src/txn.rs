@@ -80,7 +80,7 @@ impl<S: Store + 'static> Session<S> {
 
     /// `KV.Txn`.
     pub async fn txn(&self, request: TxnRequest) -> Result<TxnResponse> {
-        let uses: Vec<(Use, Span)> = validate(&request)?;
+        let uses: Vec<(Use, Span)> = validate(&request, self.etcd.limits)?;
         uses.iter().try_for_each(|(kind, span)| self.authorize(kind.right(), span))?;
         // The rarer paths are boxed, which keeps the future of a plain get or put small.
         let (steps, at): Outcome<'_> =

@@ -14,12 +14,25 @@ use crate::messages::{
 use crate::span::{Span, TAG};
 use crate::status::{Code, Result, Status};
 
-/// The largest request, and the most operations of a branch. Both are etcd's defaults.
+/// The largest request by default.
 pub const REQUEST_BYTES_MAX: usize = 1_536 * 1024;
-const BRANCH_MAX: usize = 128;
-/// The deepest nesting, and the most comparisons and operations of all branches together.
-const DEPTH_MAX: usize = 8;
-const TOTAL_MAX: usize = 4_096;
+/// The deepest nesting. The decoders of protobuf and JSON give up not far beyond it.
+const DEPTH_MAX: usize = 32;
+
+/// The limits that an operator can change. The defaults are those of etcd.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Limits {
+    /// The largest request.
+    pub request_bytes: usize,
+    /// The most comparisons of a transaction, and the most operations of each branch.
+    pub txn_operations: usize,
+}
+
+impl Default for Limits {
+    fn default() -> Self {
+        Self { request_bytes: REQUEST_BYTES_MAX, txn_operations: 128 }
+    }
+}
 
 /// An operation of a transaction.
 #[derive(Clone, Copy)]
@@ -43,6 +56,16 @@ impl<'a> Op<'a> {
                 "an operation of a transaction must contain only one request",
             )),
         }
+    }
+}
+
+impl TxnRequest {
+    /// Returns whether it only reads, and all its ranges accept stale data.
+    pub fn is_serializable(&self) -> bool {
+        let mut ops = self.success.iter().chain(&self.failure).peekable();
+        // Comparisons alone have no flag by which they could accept that.
+        ops.peek().is_some()
+            && ops.all(|op| matches!(Op::of(op), Ok(Op::Range(it)) if it.serializable))
     }
 }
 
@@ -78,26 +101,39 @@ struct OutlineOp {
     txn: Option<Box<Outline>>,
 }
 
-/// Rejects an encoded transaction with too many operations. Decoding would turn each two bytes into hundreds.
+impl Limits {
+    /// The most comparisons and operations of all nested branches together.
+    fn total_operations(self) -> usize {
+        (3 * self.txn_operations).max(4_096)
+    }
+
+    /// Rejects an encoded transaction with too many operations. Decoding would turn each two bytes into hundreds.
+    pub fn check_txn_size(self, encoded: &[u8]) -> Result {
+        fn count(txn: &Outline) -> usize {
+            let ops = txn.success.iter().chain(&txn.failure);
+            txn.compare.len() + ops.map(|op| 1 + op.txn.as_deref().map_or(0, count)).sum::<usize>()
+        }
+        if encoded.len() <= 2 * self.total_operations() {
+            return Ok(());
+        }
+        let outline = Outline::decode(encoded)
+            .map_err(|error| Status::new(Code::INVALID, error.to_string()))?;
+        require(count(&outline) <= self.total_operations(), Status::TOO_MANY_OPERATIONS)
+    }
+}
+
+/// [`Limits::check_txn_size`] with the default limits.
 pub fn check_txn_size(encoded: &[u8]) -> Result {
-    fn count(txn: &Outline) -> usize {
-        let ops = txn.success.iter().chain(&txn.failure);
-        txn.compare.len() + ops.map(|op| 1 + op.txn.as_deref().map_or(0, count)).sum::<usize>()
-    }
-    if encoded.len() <= 2 * TOTAL_MAX {
-        return Ok(());
-    }
-    let outline =
-        Outline::decode(encoded).map_err(|error| Status::new(Code::INVALID, error.to_string()))?;
-    require(count(&outline) <= TOTAL_MAX, Status::TOO_MANY_OPERATIONS)
+    Limits::default().check_txn_size(encoded)
 }
 
 /// Checks a transaction, and returns the keys of all its comparisons and operations.
-pub(crate) fn validate(txn: &TxnRequest) -> Result<Vec<(Use, Span)>> {
+pub(crate) fn validate(txn: &TxnRequest, limits: Limits) -> Result<Vec<(Use, Span)>> {
     let mut uses: Vec<(Use, Span)> = Vec::new();
-    let has_duplicate: bool = collect(txn, BRANCH_MAX, 0, &mut uses)?;
+    let has_duplicate: bool =
+        collect(txn, (limits.txn_operations, limits.total_operations()), 0, &mut uses)?;
     require(!has_duplicate, Status::DUPLICATE_KEY)?;
-    require(txn.encoded_len() <= REQUEST_BYTES_MAX, Status::TOO_LARGE)?;
+    require(txn.encoded_len() <= limits.request_bytes, Status::TOO_LARGE)?;
     Ok(uses)
 }
 
@@ -135,13 +171,13 @@ pub fn check_import(kv: &KeyValue, key_count: usize, ttl: Option<i64>) -> Result
 /// Adds to `uses`, and returns whether a key that is put could be written twice.
 fn collect(
     txn: &TxnRequest,
-    branch_max: usize,
+    (branch_max, total_max): (usize, usize),
     depth: usize,
     uses: &mut Vec<(Use, Span)>,
 ) -> Result<bool> {
     let longest: usize = txn.compare.len().max(txn.success.len()).max(txn.failure.len());
     require(
-        longest <= branch_max && depth <= DEPTH_MAX && uses.len() <= TOTAL_MAX,
+        longest <= branch_max && depth <= DEPTH_MAX && uses.len() <= total_max,
         Status::TOO_MANY_OPERATIONS,
     )?;
     for compare in &txn.compare {
@@ -179,7 +215,8 @@ fn collect(
                     uses.push((Use::Delete, checked_span(&delete.key, &delete.range_end)?))
                 }
                 Op::Txn(nested) => {
-                    has_duplicate |= collect(nested, branch_max - longest, depth + 1, uses)?
+                    has_duplicate |=
+                        collect(nested, (branch_max - longest, total_max), depth + 1, uses)?
                 }
             }
             has_duplicate |=

@@ -21,7 +21,7 @@ use crate::messages::{Event, WatchCreateRequest, WatchRequest, WatchResponse, fi
 use crate::session::Session;
 use crate::span::Span;
 use crate::status::{Code, Result, Status};
-use crate::validate::{REQUEST_BYTES_MAX, checked_span};
+use crate::validate::checked_span;
 
 /// The most watches of a stream.
 const WATCHES_MAX: usize = 10_000;
@@ -137,7 +137,8 @@ impl<S: Store + 'static, P: Peer> Stream<'_, S, P> {
             if request.start_revision == 0 { 0 } else { self.session.etcd.compacted().await?.0 };
         self.peer.send(WatchResponse { created: true, ..self.response(id, now) }).await?;
         if request.start_revision < compacted {
-            self.cancel(id, compacted, String::new()).await?;
+            let oldest = self.session.etcd.oldest_watchable(Timestamp(0), request.prev_kv).await?;
+            self.cancel(id, oldest, String::new()).await?;
         } else if let Some(watch) = self.watches.get_mut(&id) {
             watch.compacted = compacted;
         }
@@ -236,6 +237,20 @@ impl<S: Store + 'static, P: Peer> Stream<'_, S, P> {
         Ok(())
     }
 
+    /// Cancels a watch whose next events are gone or too large, with the first revision from which it can go on.
+    async fn cancel_as_compacted(&mut self, id: i64, cause: &Status) -> Result {
+        let (etcd, watch) = (&self.session.etcd, &self.watches[&id]);
+        let oldest: i64 = if *cause == Status::COMPACTED {
+            // A feed without values also needs old versions.
+            let needs_versions: bool =
+                watch.wants_previous.is_some() || etcd.has_history(watch.position, false).await?;
+            etcd.oldest_watchable(watch.position, needs_versions).await?
+        } else {
+            revision::of(etcd.first_change(&watch.span, watch.position, self.target).await?) + 1
+        };
+        self.cancel(id, oldest, String::new()).await
+    }
+
     async fn take_turn(&mut self, id: i64) -> Result {
         let watch: &mut Watch =
             self.watches.get_mut(&id).expect("only its own turn removes a watch");
@@ -252,8 +267,7 @@ impl<S: Store + 'static, P: Peer> Stream<'_, S, P> {
                 return Ok(());
             }
             Err(status) if status.code == Code::UNAVAILABLE => return Err(status),
-            // The events are gone or too large. In both cases the client recovers by listing the keys again.
-            Err(_) => return self.cancel(id, revision::of(self.target) + 1, String::new()).await,
+            Err(status) => return self.cancel_as_compacted(id, &status).await,
         };
         events.retain(|event| !watch.is_filtered[event.kind as usize]);
         for event in &mut events {
@@ -269,7 +283,10 @@ impl<S: Store + 'static, P: Peer> Stream<'_, S, P> {
         let (position, may_fragment): (Timestamp, bool) = (watch.position, watch.may_fragment);
         let (mut response, mut bytes): (WatchResponse, usize) = (self.response(id, position), 0);
         for event in events {
-            if may_fragment && bytes > 0 && bytes + event.size() > REQUEST_BYTES_MAX {
+            if may_fragment
+                && bytes > 0
+                && bytes + event.size() > self.session.etcd.limits.request_bytes
+            {
                 self.peer.send(WatchResponse { fragment: true, ..response }).await?;
                 (response, bytes) = (self.response(id, position), 0);
             }

@@ -6,6 +6,7 @@ use crate::access::Caller;
 use crate::id::{RequestHandle, ShardId, Timestamp};
 use crate::machine::{Command, MetaCommand, Query, Run};
 use crate::node::members::{admin, forward, map};
+use crate::node::reads::at_replica;
 use crate::node::shared::batches::{BatchQuery, Subject};
 use crate::node::shared::phase::Phase;
 use crate::node::shared::waiting::{LeaderQuery, ReplyTo, TxnPlace};
@@ -80,6 +81,9 @@ impl Node {
             }
             ClientRequest::SelectMany { shards, select, is_issued } => {
                 return self.core.start_index_batch(handle, shards, select, is_issued);
+            }
+            ClientRequest::Inspect { shard, at, inspection, .. } if inspection.is_for_replica() => {
+                at_replica::inspect(&mut self.core, shard, handle, at, inspection)?;
             }
             ClientRequest::Inspect { shard, epoch, at, inspection } => {
                 let keys: KeyRange = inspection.keys();

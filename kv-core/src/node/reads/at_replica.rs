@@ -32,8 +32,10 @@
 //! replica. The number and bytes of waiting reads are limited. A sequential read that names a
 //! timestamp higher than any issued is refused, because no replica would ever reach it.
 //!
-//! **What this leaves out:** ranges, and questions to nodes other than the leader.
+//! **What this leaves out:** questions to nodes other than the leader, and ranges, which [`inspect`]
+//! reads without any promise of freshness.
 
+use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::vec::Vec;
 use core::mem;
@@ -46,7 +48,8 @@ use crate::node::Output;
 use crate::node::shared::Core;
 use crate::node::shared::waiting::Question;
 use crate::observe::Stage;
-use crate::op::Key;
+use crate::op::{Key, KeyRange};
+use crate::read::Inspection;
 use crate::storage::{Read, StorageRequest};
 use crate::tables::SortedMap;
 use crate::time::Instant;
@@ -518,6 +521,25 @@ impl ReplicaReads {
             core.reply(query.handle, ClientReply::Refused(refusal.clone()));
         }
     }
+}
+
+/// Reads what this node's replica has applied, however old that is. No other node is asked.
+pub(crate) fn inspect(
+    core: &mut Core,
+    shard: ShardId,
+    handle: RequestHandle,
+    timestamp: Timestamp,
+    inspection: Box<Inspection>,
+) -> Result<(), Refusal> {
+    let keys: KeyRange = inspection.keys();
+    core.check_replica_range(shard, &keys)?;
+    check_replica(core, shard)?;
+    let at_least = core.replicas.get(&shard).map_or(LogIndex(0), |it| it.store_applied);
+    let query = Query::Inspect(inspection, keys.into());
+    core.recorder.enter(core.now, handle, Stage::Read);
+    let read = Read { handle, shard, at_least, timestamp, query };
+    core.outbox.push(Output::Store(StorageRequest::Read(read)));
+    Ok(())
 }
 
 /// Refuses a read if this node has no replica of the shard with a state that can be trusted.

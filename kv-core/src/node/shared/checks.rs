@@ -138,6 +138,18 @@ impl Core {
         self.check_epoch(shard, epoch)
     }
 
+    /// Checks the same for a scan of this node's replica, which needs no placement.
+    pub(crate) fn check_replica_range(
+        &self,
+        shard: ShardId,
+        range: &KeyRange,
+    ) -> Result<(), Refusal> {
+        check_bounds(range)?;
+        self.check_keyspace(shard, range.start.keyspace)?;
+        self.check_kept(shard, range.start.keyspace)?;
+        self.check_span(shard, range)
+    }
+
     /// Checks that the shard and the range can hold keys.
     pub(crate) fn check_span(&self, shard: ShardId, range: &KeyRange) -> Result<(), Refusal> {
         let map = self.map.as_ref().ok_or(Refusal::NotReady)?;

@@ -1,5 +1,6 @@
 //! The methods of the API, by their gRPC names and JSON paths.
 
+use std::convert::Infallible;
 use std::future::pending;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -8,28 +9,31 @@ use bytes::Bytes;
 use futures_util::FutureExt as _;
 use hyper::body::Incoming;
 use hyper::header::{CONTENT_TYPE, ORIGIN};
-use hyper::{Request, Response, StatusCode};
+use hyper::{Request, Response};
 use kv_client::Client;
-use kv_core::access::Login;
+use kv_core::access::{Credentials, Login};
 use kv_etcd::grpc::{self, Message};
 use kv_etcd::json::Json;
 use kv_etcd::messages::{
     AlarmRequest, AuthStatusResponse, CampaignRequest, CampaignResponse, DeleteRangeRequest, Empty,
-    HeaderResponse, LeaderRequest, LeaderResponse, LockResponse, UnlockRequest, WatchRequest,
+    HeaderResponse, LeaderRequest, LeaderResponse, LockResponse, MemberListResponse, RangeRequest,
+    RangeResponse, StatusResponse, TxnRequest, TxnResponse, UnlockRequest, WatchRequest,
     WatchResponse, alarm_action,
 };
-use kv_etcd::{Code, Peer, Result, Session, Status, VERSION, members};
-use serde_json::json;
+use kv_etcd::{Code, Peer, Replica, Result, Session, Status, members};
 use tokio::sync::{OwnedSemaphorePermit, mpsc, oneshot};
 use tokio::time::{sleep, timeout};
 
-use super::Server;
-use super::connection::Connection;
+use super::connection::{Connection, credentials_of};
+use super::metadata::Metadata;
 use super::wire::{Format, LARGE_BYTES, Reply, Requests};
+use super::{Server, probes, tokens};
 use crate::frontends::http::SILENCE_MAX;
 
 /// The most leases that a stream renews at a time.
 const RENEWALS_MAX: usize = 128;
+/// The shortest life of a stream during an outage. Older Go clients reopen it without a pause.
+const STREAM_TIME_MIN: Duration = Duration::from_millis(500);
 
 macro_rules! methods {
     ($($service:literal { $($method:ident: $($path:literal)|+),* })*) => {
@@ -66,17 +70,19 @@ methods! {
     }
     "etcdserverpb.Auth" { Authenticate: "auth/authenticate", AuthStatus: "auth/status" }
     "etcdserverpb.Cluster" { MemberList: "cluster/member/list" }
-    "etcdserverpb.Maintenance" { Status: "maintenance/status", Alarm: "maintenance/alarm" }
+    "etcdserverpb.Maintenance" {
+        Status: "maintenance/status", Alarm: "maintenance/alarm", Defragment: "maintenance/defragment"
+    }
+    "grpc.health.v1.Health" { Check: "health/check" }
 }
 
 /// What to do instead of an unsupported call, by a part of its name.
-const ALTERNATIVES: [(&str, &str); 9] = [
+const ALTERNATIVES: [(&str, &str); 8] = [
     ("/v2/", "use the v3 API"),
     ("auth", "manage access with 'kv user' and 'kv role'"),
     ("member", "manage members with 'kv cluster'"),
     ("leader", "use 'kv cluster transfer-leader'"),
     ("snapshot", "use 'kv backup'"),
-    ("defragment", "disk space is reclaimed automatically"),
     ("downgrade", "see 'kv cluster upgrade'"),
     ("maintenance", "use 'kv doctor'"),
     ("rangestream", "use Range with a limit"),
@@ -113,20 +119,28 @@ pub(super) async fn respond(
         (false, true) => Format::JsonStream,
         (false, false) => Format::Json,
     };
-    let result: Result<Response<Reply>> = match (method, path) {
+    let metadata = Metadata::of(request.headers());
+    let result: Result<Response<Reply>> = match method {
         // Browsers send this header with every POST, and any web page could make them send one here.
         _ if request.headers().contains_key(ORIGIN) => {
             Err(Status::new(Code::DENIED, "requests from web pages are not allowed"))
         }
-        (None, "/version") => Ok(plain(&json!({ "etcdserver": VERSION, "etcdcluster": "3.5.0" }))),
-        (None, "/health" | "/readyz") => Ok(Box::pin(health(server)).await),
-        (None, "/livez") => Ok(plain(&json!({ "health": "true", "reason": "" }))),
-        (None, _) => Err(unsupported(path)),
-        (Some((method, _)), _) => match Call::admit(&connection, method, format, request).await {
-            Ok(call) if is_stream => Box::pin(call.start_stream()).await,
-            Ok(call) => call.unary().await.map(|message| format.response(Some(message), None)),
-            Err(status) => Err(status),
-        },
+        None => {
+            let (head, _) = request.into_parts();
+            Box::pin(probes::respond(server, &head.uri))
+                .await
+                .ok_or_else(|| unsupported(head.uri.path()))
+        }
+        Some((method, _)) => {
+            match Call::admit(&connection, (method, format, metadata), request).await {
+                Ok(call) if is_stream => Box::pin(call.start_stream()).await,
+                Ok(call) => metadata
+                    .limit(call.unary())
+                    .await
+                    .map(|message| format.response(Some(message), None)),
+                Err(status) => Err(status),
+            }
+        }
     };
     server.frontend.counters.serve(
         ["etcd", method.map_or("other", |it| it.1)],
@@ -136,33 +150,17 @@ pub(super) async fn respond(
     if let Err(status) = &result {
         server.on_error(status).await;
     }
-    result.unwrap_or_else(|status| format.failure(&status))
-}
-
-fn plain(value: &serde_json::Value) -> Response<Reply> {
-    Format::Json.response(Some(value.to_string().into()), None)
-}
-
-async fn health(server: &Server) -> Response<Reply> {
-    let client: Client = server.client.with_deadline(Duration::from_secs(3));
-    let failure: Option<Status> = tokio::select! {
-        biased;
-        status = server.unavailable() => Some(status),
-        listed = members::list(&client, server.member_id()) => listed.err(),
-    };
-    let reason: &str = failure.as_ref().map_or("", |status| &status.message);
-    let mut response: Response<Reply> =
-        plain(&json!({ "health": failure.is_none().to_string(), "reason": reason }));
-    *response.status_mut() =
-        if failure.is_none() { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
-    response
+    result.unwrap_or_else(|status| format.failure(&metadata.status(status)))
 }
 
 /// A request or stream that was admitted.
 struct Call {
     connection: Arc<Connection>,
     method: Method,
+    metadata: Metadata,
     login: Login,
+    /// The token to keep alive while a stream is open.
+    token: Option<String>,
     requests: Requests,
     _slot: OwnedSemaphorePermit,
 }
@@ -170,23 +168,32 @@ struct Call {
 impl Call {
     async fn admit(
         connection: &Arc<Connection>,
-        method: Method,
-        format: Format,
+        (method, format, metadata): (Method, Format, Metadata),
         request: Request<Incoming>,
     ) -> Result<Self> {
         let (server, (head, body)) = (&connection.server, request.into_parts());
-        if *server.frontend.availability.is_isolated.borrow() {
+        if metadata.requires_leader && server.is_isolated() {
             return Err(Status::NO_LEADER);
         }
+        let credentials: Option<Credentials> = credentials_of(&head.headers);
         let login: Login = match method {
-            Method::Authenticate | Method::MemberList => Login::ANONYMOUS,
-            _ => connection.log_in(&head.headers).await?,
+            Method::Authenticate | Method::MemberList | Method::Check => Login::ANONYMOUS,
+            _ => connection.log_in(credentials.as_ref()).await?,
         };
-        let (requests, _slot) = (
-            Requests::new(format, body, server.memory.reserve()),
-            server.take_call_slot(login.user).await?,
-        );
-        Ok(Self { connection: Arc::clone(connection), method, login, requests, _slot })
+        let token: Option<String> =
+            credentials.map(|it| it.secret).filter(|it| tokens::is_random(it));
+        let reserved = server.memory.reserve();
+        let requests = Requests::new((format, metadata.is_gzip), body, server.limits, reserved);
+        let _slot = server.take_call_slot(login.user).await?;
+        Ok(Self {
+            connection: Arc::clone(connection),
+            method,
+            metadata,
+            login,
+            token,
+            requests,
+            _slot,
+        })
     }
 
     fn count_bytes(&self, count: usize) {
@@ -210,11 +217,11 @@ impl Call {
 
     async fn unary(mut self) -> Result<Bytes> {
         let (message, format): (Bytes, Format) = (self.only_message().await?, self.requests.format);
-        if (self.method, format) == (Method::Txn, Format::Grpc) {
-            kv_etcd::check_txn_size(&message)?;
-        }
         let (connection, server): (&Arc<Connection>, &Server) =
             (&self.connection, &self.connection.server);
+        if (self.method, format) == (Method::Txn, Format::Grpc) {
+            server.limits.check_txn_size(&message)?;
+        }
         // Boxing keeps each call from paying for the future of the largest one.
         macro_rules! reply {
             (|$request:pat_param| $response:expr) => {{
@@ -224,31 +231,36 @@ impl Call {
         }
         let session: &Session<Client> = &match self.method {
             Method::Authenticate => reply!(|it| connection.authenticate(it)),
-            Method::MemberList => {
-                reply!(|Empty {}| members::list(&server.client, server.member_id()))
-            }
-            _ => connection.session(self.login).await?,
+            Method::Check => reply!(|it| probes::check(it)),
+            Method::MemberList => reply!(|Empty {}| member_list(server)),
+            Method::Status => reply!(|Empty {}| status(server)),
+            Method::Range => reply!(|it| self.range(it)),
+            Method::Txn => reply!(|it| self.txn(it)),
+            _ => self.session().await?,
         };
         match self.method {
-            Method::Range => reply!(|it| session.range(it)),
             Method::Put => reply!(|it| session.put(it)),
             Method::DeleteRange => reply!(|it| session.delete_range(it)),
-            Method::Txn => reply!(|it| session.txn(it)),
             Method::Compact => reply!(|it| session.compact(it)),
             Method::LeaseGrant => reply!(|it| session.lease_grant(it)),
             Method::LeaseRevoke => reply!(|it| session.lease_revoke(it)),
             Method::LeaseTimeToLive => reply!(|it| session.lease_time_to_live(it)),
             Method::LeaseLeases => reply!(|Empty {}| session.lease_leases()),
-            Method::Lock => reply!(|it| lock(&connection.server, session, it)),
+            Method::Lock => reply!(|it| lock(&self, session, it)),
             Method::Unlock => reply!(|it| unlock(session, it)),
-            Method::Campaign => reply!(|it| campaign(&connection.server, session, it)),
+            Method::Campaign => reply!(|it| campaign(&self, session, it)),
             Method::Proclaim => reply!(|it| session.proclaim(it)),
             Method::Leader => reply!(|it| session.leader(it)),
             Method::Resign => reply!(|it| session.resign(it)),
             Method::AuthStatus => reply!(|Empty {}| auth_status(connection)),
-            Method::Status => reply!(|Empty {}| server.etcd().await?.status()),
             Method::Alarm => reply!(|it| alarms(server, it)),
+            // Disk space is reclaimed automatically, so there is nothing to do.
+            Method::Defragment => reply!(|Empty {}| only_header(server)),
             Method::Authenticate
+            | Method::Check
+            | Method::Status
+            | Method::Range
+            | Method::Txn
             | Method::MemberList
             | Method::Watch
             | Method::LeaseKeepAlive
@@ -258,19 +270,56 @@ impl Call {
         }
     }
 
+    /// Fails at once on an isolated node, so that the client can use another one.
+    async fn session(&self) -> Result<Session<Client>> {
+        if self.connection.server.is_isolated() {
+            return Err(Status::NO_LEADER);
+        }
+        self.connection.session(self.login).await
+    }
+
+    async fn range(&self, request: RangeRequest) -> Result<RangeResponse> {
+        if !request.serializable {
+            return self.session().await?.range(request).await;
+        }
+        let fresh = async { self.session().await?.range(request.clone()).await };
+        let request: &RangeRequest = &request;
+        let stale = |replica| async move {
+            self.connection.session_at(&replica, self.login)?.range(request.clone()).await
+        };
+        Box::pin(self.connection.server.read_without_quorum(fresh, stale)).await
+    }
+
+    async fn txn(&self, request: TxnRequest) -> Result<TxnResponse> {
+        if !request.is_serializable() {
+            return self.session().await?.txn(request).await;
+        }
+        let fresh = async { self.session().await?.txn(request.clone()).await };
+        let request: &TxnRequest = &request;
+        let stale = |replica| async move {
+            self.connection.session_at(&replica, self.login)?.txn(request.clone()).await
+        };
+        Box::pin(self.connection.server.read_without_quorum(fresh, stale)).await
+    }
+
     async fn start_stream(self) -> Result<Response<Reply>> {
-        let (format, server): (Format, Arc<Server>) =
-            (self.requests.format, Arc::clone(&self.connection.server));
+        let (format, metadata, token) = (self.requests.format, self.metadata, self.token.clone());
+        let connection: Arc<Connection> = Arc::clone(&self.connection);
         let (sender, mut receiver) = mpsc::channel::<Result<Bytes>>(1);
         let stream = Stream { call: self, sender: sender.clone() };
         tokio::spawn(async move {
+            let (server, began): (&Server, Instant) = (&connection.server, Instant::now());
             let result: Result = tokio::select! {
                 biased;
                 () = sender.closed() => return,
                 status = server.unavailable() => Err(status),
-                result = stream.run() => result,
+                result = metadata.limit(stream.run()) => result,
+                never = keep_alive(&connection, token) => match never {},
             };
-            if let Err(status) = result {
+            if let Err(status) = result.map_err(|status| metadata.status(status)) {
+                if status == Status::NO_QUORUM {
+                    sleep(STREAM_TIME_MIN.saturating_sub(began.elapsed())).await;
+                }
                 server.on_error(&status).await;
                 _ = sender.send(Err(status)).await;
             }
@@ -282,17 +331,39 @@ impl Call {
     }
 }
 
+/// Counts an open stream as use of its token.
+async fn keep_alive(connection: &Connection, token: Option<String>) -> Infallible {
+    let Some(token) = token else { return pending().await };
+    loop {
+        sleep(tokens::RENEWAL_INTERVAL).await;
+        _ = Box::pin(connection.check_token(&token)).await;
+    }
+}
+
+async fn member_list(server: &Server) -> Result<MemberListResponse> {
+    let stale = |replica: Replica<Client>| async move { replica.members(server.member_id()).await };
+    server.read_without_quorum(members::list(&server.client, server.member_id()), stale).await
+}
+
+async fn status(server: &Server) -> Result<StatusResponse> {
+    let stale = |replica| async move { server.etcd_at(&replica)?.status().await };
+    server.read_without_quorum(async { server.etcd().await?.status().await }, stale).await
+}
+
 async fn campaign(
-    server: &Arc<Server>,
+    call: &Call,
     session: &Session<Client>,
     request: CampaignRequest,
 ) -> Result<CampaignResponse> {
-    let (running, server, session) = (server.hub().await?, Arc::clone(server), session.fork());
+    let server: Arc<Server> = Arc::clone(&call.connection.server);
+    let (running, session) = (server.hub().await?, session.fork());
     let (_waiting, cancelled) = oneshot::channel::<()>();
+    let requires_leader: bool = call.metadata.requires_leader;
     let interrupted = async move {
         tokio::select! {
             _ = cancelled => Status::CANCELLED,
-            status = server.unavailable() => status,
+            status = server.stopping() => status,
+            status = server.unavailable(), if requires_leader => status,
         }
     };
     // The task outlives a cancelled request, because it must leave the queue.
@@ -302,11 +373,11 @@ async fn campaign(
 }
 
 async fn lock(
-    server: &Arc<Server>,
+    call: &Call,
     session: &Session<Client>,
     request: CampaignRequest,
 ) -> Result<LockResponse> {
-    let CampaignResponse { header, leader } = campaign(server, session, request).await?;
+    let CampaignResponse { header, leader } = campaign(call, session, request).await?;
     Ok(LockResponse { header, key: leader.unwrap_or_default().key })
 }
 
@@ -333,6 +404,10 @@ async fn alarms(server: &Server, request: AlarmRequest) -> Result<HeaderResponse
     if request.action == alarm_action::ACTIVATE {
         return Err(unsupported("maintenance"));
     }
+    only_header(server).await
+}
+
+async fn only_header(server: &Server) -> Result<HeaderResponse> {
     Ok(HeaderResponse { header: server.etcd().await?.current_header().await? })
 }
 

@@ -5,8 +5,6 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use base64::Engine as _;
-use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use hyper::HeaderMap;
 use hyper::header::AUTHORIZATION;
 use hyper::server::conn::{http1, http2};
@@ -17,21 +15,19 @@ use kv_core::access::{Access, Act, Caller, Credentials, Login, Right};
 use kv_core::op::KeyRange;
 use kv_core::revision::KEYSPACE;
 use kv_core::wire::Refusal;
-use kv_etcd::messages::{AuthenticateRequest, AuthenticateResponse};
-use kv_etcd::{Result, Session, Status};
+use kv_etcd::messages::{AuthenticateRequest, AuthenticateResponse, ResponseHeader};
+use kv_etcd::{Permissions, Replica, Result, Session, Status};
 use tokio::io::{AsyncBufReadExt as _, BufReader};
 use tokio::net::TcpStream;
 use tokio::sync::Mutex;
 use tokio::time::{sleep, timeout};
 
 use super::wire::Unsent;
-use super::{CALLS_MAX, Server, calls};
+use super::{CALLS_MAX, Server, calls, tokens};
 use crate::frontends::http::{HEAD_BYTES_MAX, SILENCE_MAX};
 use crate::runtime::shutdown::{self, Phase, Shutdown};
 use crate::security::{Origin, Port, Visitor, credentials_in};
 
-/// The prefix of the tokens of `Authenticate`. They encode the credentials, so every node can check them.
-const TOKEN_PREFIX: &str = "kve_";
 /// The flow control windows. h2 counts each small frame as 256 bytes, and closes the connection if they exceed half of
 /// its window. A stream that is full of keepalive requests must stay below that.
 const STREAM_WINDOW: u32 = 128 * 1024;
@@ -129,24 +125,48 @@ impl Connection {
             return Err(Status::AUTH_DISABLED);
         }
         let credentials = Credentials::password(&request.name, &request.password);
-        self.visitor.lock().await.log_in(Some(&credentials)).await.map_err(
-            |refusal| match refusal.is_denial() {
-                true => Status::LOGIN_FAILED,
-                false => Status::of_refusal(&refusal),
-            },
-        )?;
-        let token: String =
-            URL_SAFE_NO_PAD.encode(format!("{}\0{}", request.name, request.password));
-        let header = self.server.etcd().await?.current_header().await?;
-        Ok(AuthenticateResponse { header, token: format!("{TOKEN_PREFIX}{token}") })
+        let login: Login =
+            self.visitor.lock().await.log_in(Some(&credentials)).await.map_err(|refusal| {
+                match refusal.is_denial() {
+                    true => Status::LOGIN_FAILED,
+                    false => Status::of_refusal(&refusal),
+                }
+            })?;
+        let respond = async {
+            let token: String =
+                self.server.tokens.issue(login, &credentials, &*self.access()?).await?;
+            let header: Option<ResponseHeader> = match self.server.is_isolated() {
+                true => Some(ResponseHeader::default()),
+                false => self.server.etcd().await?.current_header().await?,
+            };
+            Ok(AuthenticateResponse { header, token })
+        };
+        // The Go client logs in again whenever it reopens a watch, and gives up after any of etcd's own errors.
+        respond.await.map_err(
+            |status: Status| if status.is_temporary() { Status::NO_QUORUM } else { status },
+        )
+    }
+
+    /// The login of a random token, which this use extends.
+    pub(super) async fn check_token(&self, token: &str) -> Result<Option<Login>> {
+        self.server.tokens.check(token, &*self.access()?).await
     }
 
     /// Finds the user of a request, and counts it against the rate limits.
-    pub(super) async fn log_in(&self, headers: &HeaderMap) -> Result<Login> {
+    pub(super) async fn log_in(&self, credentials: Option<&Credentials>) -> Result<Login> {
         let refused = |refusal: Refusal| Status::of_refusal(&refusal);
+        let (mut credentials, mut verified) = (credentials, None);
+        let replacement: Credentials;
+        if let Some(given) = credentials.filter(|it| tokens::is_random(&it.secret)) {
+            verified = Box::pin(self.check_token(&given.secret)).await?;
+            if verified.is_none() {
+                // The connection would remember the token itself from when it was valid.
+                replacement = Credentials::token(Credentials::TOKEN_PREFIX);
+                credentials = Some(&replacement);
+            }
+        }
         let mut visitor = self.visitor.lock().await;
-        let login: Login =
-            visitor.log_in(credentials_of(headers).as_ref()).await.map_err(refused)?;
+        let login: Login = visitor.log_in_as(credentials, verified).await.map_err(refused)?;
         let access: Arc<Access> = self.access()?;
         if !access.is_admitted(login) {
             visitor.refuse_stranger();
@@ -157,10 +177,29 @@ impl Connection {
     }
 
     pub(super) async fn session(self: &Arc<Self>, login: Login) -> Result<Session<Client>> {
+        let (client, permissions) = self.acting_as(login)?;
+        Ok(self.server.etcd().await?.session(client, login.user, permissions))
+    }
+
+    /// A session that reads this node's own replica.
+    pub(super) fn session_at(
+        self: &Arc<Self>,
+        replica: &Replica<Client>,
+        login: Login,
+    ) -> Result<Session<Replica<Client>>> {
+        let (client, permissions) = self.acting_as(login)?;
+        Ok(self.server.etcd_at(replica)?.session(
+            replica.acting_as(client),
+            login.user,
+            permissions,
+        ))
+    }
+
+    fn acting_as(self: &Arc<Self>, login: Login) -> Result<(Client, Permissions)> {
         let (client, this) =
             (self.client.calling_as(Caller::Port(login, self.access()?.version)), Arc::clone(self));
         let permissions = move |right: Right, range: &KeyRange| this.authorize(login, right, range);
-        Ok(self.server.etcd().await?.session(client, login.user, Arc::new(permissions)))
+        Ok((client, Arc::new(permissions)))
     }
 
     fn authorize(&self, login: Login, right: Right, range: &KeyRange) -> Result {
@@ -182,19 +221,13 @@ impl Connection {
 }
 
 /// etcd's clients send a bare token. The schemes of the HTTP API work too.
-fn credentials_of(headers: &HeaderMap) -> Option<Credentials> {
+pub(super) fn credentials_of(headers: &HeaderMap) -> Option<Credentials> {
     let text = String::from_utf8_lossy(
         headers.get("token").or_else(|| headers.get(AUTHORIZATION))?.as_bytes(),
     );
     let token: &str = text.trim_start_matches("Bearer ");
-    match token.strip_prefix(TOKEN_PREFIX) {
-        Some(encoded) => {
-            let decoded: String =
-                String::from_utf8(URL_SAFE_NO_PAD.decode(encoded).unwrap_or_default())
-                    .unwrap_or_default();
-            let (user, password) = decoded.split_once('\0').unwrap_or_default();
-            Some(Credentials::password(user, password))
-        }
+    match tokens::decode(token) {
+        Some(credentials) => Some(credentials),
         None if token.contains(' ') => credentials_in(headers),
         None => (!token.is_empty()).then(|| Credentials::token(token)),
     }

@@ -1,10 +1,13 @@
 //! The port for the etcd v3 API: gRPC over HTTP/2, and the JSON gateway over either version of HTTP.
 //!
 //! [`kv_etcd`] has the semantics. [`connection`] authenticates requests, [`calls`] dispatches them, and [`wire`] reads
-//! and writes their messages.
+//! and writes their messages. [`metadata`] has their options, [`tokens`] their logins, and [`probes`] the health checks.
 
 mod calls;
 mod connection;
+mod metadata;
+mod probes;
+mod tokens;
 mod wire;
 
 use std::collections::BTreeMap;
@@ -14,12 +17,13 @@ use std::time::Duration;
 use kv_client::Client;
 use kv_core::access::{Caller, UserId};
 use kv_core::id::{Address, Incarnation, NodeId};
-use kv_etcd::{Etcd, Hub, Memory, Result, Status, members};
+use kv_etcd::{Etcd, Hub, Limits, Memory, Replica, Result, Status, members};
 use tokio::net::TcpListener;
 use tokio::sync::{Mutex, OwnedSemaphorePermit, Semaphore};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
+use self::tokens::Tokens;
 use super::Frontend;
 use super::http::NO_SLOT;
 use crate::config::settings::Settings;
@@ -34,6 +38,8 @@ const CALLS_MAX: u32 = 10_000;
 const PUBLISH_PAUSE: Duration = Duration::from_millis(500);
 /// The longest wait for the keyspace or the hub, including the turns of earlier requests.
 const OPEN_TIME_MAX: Duration = Duration::from_secs(15);
+/// How long a read that accepts stale data waits before it checks for a quorum, and how long that check may take.
+const QUORUM_CHECK_TIME: Duration = Duration::from_millis(500);
 
 /// The state of the port.
 pub(super) struct Server {
@@ -41,9 +47,13 @@ pub(super) struct Server {
     /// A client with all permissions.
     client: Client,
     member: (NodeId, Incarnation),
+    /// The address of the node's main port.
+    address: Address,
     url: String,
     leader_wait: Duration,
     memory: Memory,
+    limits: Limits,
+    tokens: Arc<Tokens>,
     /// It is opened by the first request, so that an unused cluster stays empty.
     etcd: Mutex<Option<Arc<Etcd<Client>>>>,
     hub: Mutex<Weak<RunningHub>>,
@@ -76,8 +86,12 @@ impl Server {
             }
             None => frontend.address.to_string(),
         };
+        let client: Client = frontend.client(endpoints)?.calling_as(Caller::Upkeep);
         Ok(Self {
-            client: frontend.client(endpoints)?.calling_as(Caller::Upkeep),
+            tokens: Tokens::new(client.clone()),
+            client,
+            address: settings.address.clone(),
+            limits: settings.etcd_limits,
             frontend,
             member,
             url: format!("{scheme}://{address}"),
@@ -118,10 +132,45 @@ impl Server {
         if let Some(etcd) = &*etcd {
             return Ok(Arc::clone(etcd));
         }
+        let (client, memory) = (self.client.clone(), self.memory.clone());
         let opened =
-            Box::pin(Etcd::open(self.client.clone(), self.member_id(), self.memory.clone()))
-                .await?;
+            Box::pin(Etcd::open_with(client, self.member_id(), memory, self.limits)).await?;
         Ok(Arc::clone(etcd.insert(opened)))
+    }
+
+    fn etcd_at(&self, replica: &Replica<Client>) -> Result<Arc<Etcd<Replica<Client>>>> {
+        replica.etcd(self.member_id(), self.memory.clone(), self.limits)
+    }
+
+    /// Runs a read that accepts stale data. It is linearizable while there is a quorum, and otherwise `stale` answers
+    /// it from this node's own replica.
+    async fn read_without_quorum<T, F: Future<Output = Result<T>>>(
+        &self,
+        fresh: impl Future<Output = Result<T>>,
+        stale: impl FnOnce(Replica<Client>) -> F,
+    ) -> Result<T> {
+        let open = |client: Client| Replica::open(client, self.address.clone());
+        // Noticing an isolation takes seconds, which is longer than most clients wait.
+        let quorum_lost = async {
+            loop {
+                sleep(QUORUM_CHECK_TIME).await;
+                if let Ok(replica) = open(self.client.with_deadline(QUORUM_CHECK_TIME)).await
+                    && !replica.has_quorum().await
+                {
+                    return;
+                }
+            }
+        };
+        if !self.is_isolated() {
+            tokio::select! {
+                biased;
+                result = fresh => if !result.as_ref().is_err_and(Status::is_temporary) {
+                    return result;
+                },
+                () = quorum_lost => {}
+            }
+        }
+        stale(open(self.client.with_deadline(self.leader_wait)).await?).await
     }
 
     async fn hub(&self) -> Result<Arc<RunningHub>> {
@@ -151,6 +200,16 @@ impl Server {
         let slots: Arc<Semaphore> =
             Arc::clone(self.calls.lock().await.entry(user).or_insert_with(new));
         slots.try_acquire_owned().or(Err(Status::TOO_MANY_REQUESTS))
+    }
+
+    fn is_isolated(&self) -> bool {
+        *self.frontend.availability.is_isolated.borrow()
+    }
+
+    /// Completes once the node is shutting down.
+    async fn stopping(&self) -> Status {
+        self.frontend.availability.shutdown.reached(Phase::Draining).await;
+        Status::STOPPED
     }
 
     /// Completes once clients should use another node.

@@ -2,25 +2,27 @@
 
 use std::convert::Infallible;
 use std::future::poll_fn;
+use std::io::Read as _;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
 use std::task::{Context, Poll, ready};
 
 use bytes::{Bytes, BytesMut};
+use flate2::bufread::GzDecoder;
 use hyper::body::{Body, Frame, Incoming, SizeHint};
 use hyper::header::{CONTENT_TYPE, HeaderValue, X_CONTENT_TYPE_OPTIONS};
 use hyper::{HeaderMap, Response, StatusCode};
 use kv_etcd::grpc::{self, Message};
 use kv_etcd::json::{self, Json};
-use kv_etcd::{Code, REQUEST_BYTES_MAX, Reservation, Result, Status};
+use kv_etcd::{Code, Limits, Reservation, Result, Status};
 use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
 use serde::de::IgnoredAny;
 use serde_json::json;
 use tokio::sync::mpsc;
 
-/// The largest message. As in etcd, one that is a little above the limit of requests gets the more specific error.
-const MESSAGE_BYTES_MAX: usize = REQUEST_BYTES_MAX + 512 * 1024;
+/// By how much a message may exceed the limit of requests. As in etcd, it then gets the more specific error.
+const OVERHEAD_BYTES: usize = 512 * 1024;
 /// The size from which an unsent response counts against the memory budget.
 pub(super) const LARGE_BYTES: usize = 16 * 1024;
 const ESCAPED: &AsciiSet = &CONTROLS.add(b'%');
@@ -112,6 +114,7 @@ fn http_code(code: Code) -> StatusCode {
         Code::DENIED => StatusCode::FORBIDDEN,
         Code::NOT_FOUND => StatusCode::NOT_FOUND,
         Code::CANCELLED => StatusCode::REQUEST_TIMEOUT,
+        Code::DEADLINE => StatusCode::GATEWAY_TIMEOUT,
         Code::EXHAUSTED => StatusCode::TOO_MANY_REQUESTS,
         Code::UNIMPLEMENTED => StatusCode::NOT_IMPLEMENTED,
         Code::UNAVAILABLE => StatusCode::SERVICE_UNAVAILABLE,
@@ -122,6 +125,8 @@ fn http_code(code: Code) -> StatusCode {
 /// The body of a request.
 pub(super) struct Requests {
     pub(super) format: Format,
+    is_gzip: bool,
+    bytes_max: usize,
     body: Option<Incoming>,
     received: BytesMut,
     /// Covers the received bytes and the last message.
@@ -129,8 +134,14 @@ pub(super) struct Requests {
 }
 
 impl Requests {
-    pub(super) fn new(format: Format, body: Incoming, reserved: Reservation) -> Self {
-        Self { format, body: Some(body), received: BytesMut::new(), reserved }
+    pub(super) fn new(
+        (format, is_gzip): (Format, bool),
+        body: Incoming,
+        limits: Limits,
+        reserved: Reservation,
+    ) -> Self {
+        let bytes_max: usize = limits.request_bytes + OVERHEAD_BYTES;
+        Self { format, is_gzip, bytes_max, body: Some(body), received: BytesMut::new(), reserved }
     }
 
     /// The next message; none at the end. The future may be dropped.
@@ -153,10 +164,38 @@ impl Requests {
         }
     }
 
+    /// Takes a gRPC message whose compression flag is set, if it is complete.
+    fn decompress(&mut self) -> Result<Option<Bytes>> {
+        self.received[0] = 0;
+        let Some(compressed) = grpc::unframe(&mut self.received, self.bytes_max)? else {
+            self.received[0] = 1;
+            return Ok(None);
+        };
+        let mut message: Vec<u8> = Vec::new();
+        let mut decoder = GzDecoder::new(&compressed[..]).take(self.bytes_max as u64 + 1);
+        if let Err(error) = decoder.read_to_end(&mut message) {
+            return Err(Status::new(
+                Code::INVALID,
+                format!("cannot decompress the request: {error}"),
+            ));
+        } else if message.len() > self.bytes_max {
+            let text = format!(
+                "grpc: received message after decompression larger than max ({})",
+                self.bytes_max
+            );
+            return Err(Status::new(Code::EXHAUSTED, text));
+        }
+        self.reserved.add(message.len())?;
+        Ok(Some(message.into()))
+    }
+
     fn complete_message(&mut self) -> Result<Option<Bytes>> {
         let length: usize = match self.format {
-            Format::Grpc => return grpc::unframe(&mut self.received, MESSAGE_BYTES_MAX),
-            _ if self.received.len() > MESSAGE_BYTES_MAX * 4 / 3 => return Err(Status::TOO_LARGE),
+            Format::Grpc if self.is_gzip && self.received.first() == Some(&1) => {
+                return self.decompress();
+            }
+            Format::Grpc => return grpc::unframe(&mut self.received, self.bytes_max),
+            _ if self.received.len() > self.bytes_max * 4 / 3 => return Err(Status::TOO_LARGE),
             Format::Json if self.body.is_some() => return Ok(None),
             Format::Json => self.received.len(),
             // The requests of streams are small, and each attempt parses them again.

@@ -225,6 +225,8 @@ fn invalidate(call: &mut Call, rng: &mut Rng) {
         | Call::Access
         | Call::Status { .. }
         | Call::Report { .. }
+        | Call::InspectReplica(..)
+        | Call::MapOf(_)
         | Call::Holdings(..) => unreachable!("{call:?} is not drawn"),
         Call::Select(_)
         | Call::SelectOn(..)

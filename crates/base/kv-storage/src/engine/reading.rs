@@ -234,8 +234,14 @@ impl Engine {
         let shard = self.state.shards.get(&read.shard);
         let oldest = shard.map_or(Timestamp(0), |shard| shard.oldest(&read.query));
         // A keyspace that was dropped since the node took the read has no newest state either: sweeps take it apart.
-        let is_gone: bool =
-            read.query.oldest_read(read.timestamp) < oldest || oldest == Timestamp::MAX;
+        let mut oldest_read: Timestamp = read.query.oldest_read(read.timestamp);
+        // The last write of an idle replica may be older than the retention, but its newest versions are all there.
+        if matches!(&read.query, Query::Inspect(inspection, _) if inspection.is_for_replica())
+            && shard.is_some_and(|shard| oldest_read >= shard.machine.newest())
+        {
+            oldest_read = Timestamp::MAX;
+        }
+        let is_gone: bool = oldest_read < oldest || oldest == Timestamp::MAX;
         // A feed has a floor of its own.
         if is_gone && !matches!(read.query, Query::Changes(_)) {
             return Err(ReadError::TooOld { oldest });

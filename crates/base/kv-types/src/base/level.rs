@@ -67,6 +67,8 @@ impl FormatLevel {
     pub const BULK_READS: Self = Self(4);
     /// The level at which a transaction can give a new value its default TTL before the commit.
     pub const EARLY_DEFAULT_TTL: Self = Self(4);
+    /// The level from which all nodes know the random login tokens of the etcd API.
+    pub const ETCD_TOKENS: Self = Self(4);
     /// The highest level that this program knows.
     pub const NEWEST: Self = Self(4);
 }

@@ -15,7 +15,7 @@ use crate::feed::Changes;
 use crate::feed::Position;
 use crate::id::{KeyspaceId, Timestamp};
 use crate::level::FormatLevel;
-use crate::op::{Found, Key, KeyRange, Page};
+use crate::op::{Found, Key, KeyRange, Page, PageLimit};
 use crate::values::{Datum, Moment, Op, Script, Trial, ValueError};
 
 /// An allowance for what a row takes beside its key and value.
@@ -128,16 +128,33 @@ pub enum Inspection {
         /// The time of the earlier state.
         since: Timestamp,
     },
+    /// The newest timestamp at which the replica that is asked has applied all writes to a range (`None`, with that
+    /// timestamp as the moment). It needs no quorum, and may be arbitrarily old. Since protocol 12.
+    ReplicaTime(KeyRange),
+    /// A page of strings from the replica that is asked, at or before its [`ReplicaTime`](Self::ReplicaTime). The reply
+    /// is that of a scan. Since protocol 12.
+    ReplicaPage(KeyRange, PageLimit),
+    /// The keyspaces as the replica that is asked knows them (`Bytes`, an encoded
+    /// [`Catalog`](crate::keyspace::Catalog)). Since protocol 12.
+    ReplicaCatalog,
 }
 
 impl Inspection {
+    /// Returns whether any replica answers it, rather than the leader.
+    pub fn is_for_replica(&self) -> bool {
+        matches!(self, Self::ReplicaTime(_) | Self::ReplicaPage(..) | Self::ReplicaCatalog)
+    }
+
     /// The keys on which the answer depends.
     pub fn keys(&self) -> KeyRange {
         match self {
             Self::KeyCount(id) | Self::KeyAt(id, _) | Self::ChangedKeys(id, _) => {
                 KeyRange::from(..).within(*id)
             }
-            Self::StringCount(range) => range.clone(),
+            Self::StringCount(range) | Self::ReplicaTime(range) | Self::ReplicaPage(range, _) => {
+                range.clone()
+            }
+            Self::ReplicaCatalog => KeyRange::from(..),
             Self::Elements(keyspace, reads) => span(*keyspace, reads.iter().map(|(key, _)| key)),
             Self::Heads { keyspace, keys, .. } => span(*keyspace, keys.iter()),
             Self::RandomFields { key, .. } | Self::Patch { key, .. } => {

@@ -221,7 +221,7 @@ impl Machine {
     }
 
     /// The timestamp up to which the applied state has all changes of a range.
-    fn mark(&self, range: &KeyRange) -> (Timestamp, End) {
+    pub(super) fn mark(&self, range: &KeyRange) -> (Timestamp, End) {
         let writes_there =
             |it: &&Prepared| it.part.writes.iter().any(|write| range.contains(&write.target()));
         let least =

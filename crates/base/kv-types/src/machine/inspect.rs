@@ -5,15 +5,16 @@ use alloc::vec::Vec;
 
 use bytes::Bytes;
 
-use super::Machine;
 use super::view::{ReadView, StoredPage, joined, with_rows};
+use super::{Machine, Query};
 use crate::codec;
 use crate::id::{KeyspaceId, Timestamp};
+use crate::keyspace::Catalog;
 use crate::op::{Key, PageLimit};
 use crate::read::{Answer, Inspection};
 use crate::values::{
-    Datum, Done, HashOp, Head, Kind, ListOp, Op, Output, Patch, SetOp, Slot, SortedOp, StreamOp,
-    Trial, ValueError, WORK_MAX,
+    Datum, Done, ErrorKind, HashOp, Head, Kind, ListOp, Op, Output, Patch, SetOp, Slot, SortedOp,
+    StreamOp, Trial, ValueError, WORK_MAX,
 };
 
 /// The reads and the bytes after which a read of many keys stops, so that it does not hold up its shard.
@@ -25,7 +26,7 @@ impl Machine {
         &self,
         view: &V,
         inspection: &Inspection,
-        at: Timestamp,
+        mut at: Timestamp,
     ) -> Result<Answer, V::Error> {
         let result: Result<Output, ValueError> = match inspection {
             Inspection::KeyCount(keyspace) => {
@@ -45,6 +46,21 @@ impl Machine {
                     rows.iter().filter(|(.., it)| it.kind() == Kind::String && it.lives_at(at));
                 let count: Bytes = Bytes::copy_from_slice(&(strings.count() as u64).to_be_bytes());
                 Ok(Output::Values([Some(count), next.map(|key| key.bytes)].into()))
+            }
+            Inspection::ReplicaTime(range) => {
+                (at, _) = self.mark(range);
+                Ok(Output::None)
+            }
+            Inspection::ReplicaPage(range, _) if at > self.mark(range).0 => {
+                Err(ErrorKind::Invalid.because("this replica has not reached the timestamp"))
+            }
+            Inspection::ReplicaPage(range, limit) => {
+                let scan = Query::Scan { range: range.clone().closed(), limit: limit.clamped() };
+                return super::answer(view, &scan, at);
+            }
+            Inspection::ReplicaCatalog => {
+                let catalog = Catalog::clone(&self.ledger.catalog).without_retired();
+                Ok(Output::Bytes(codec::encode(&catalog).into()))
             }
             Inspection::Elements(keyspace, reads) => Ok(elements(view, *keyspace, reads, at)?),
             Inspection::ChangedKeys(keyspace, from) => {

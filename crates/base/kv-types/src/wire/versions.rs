@@ -49,6 +49,8 @@ pub(super) const VERSION_FEWER_ROUNDS: u8 = 12;
 const VERSION_TIME: u8 = 12;
 /// The first version in which followers watch the response time of their leader.
 const VERSION_WATCHDOG: u8 = 12;
+/// The version that adds scans of a replica without a quorum.
+const VERSION_REPLICA_SCANS: u8 = 12;
 /// The newest version that this program speaks.
 pub const VERSION_NEWEST: u8 = 12;
 
@@ -111,6 +113,9 @@ impl ClientRequest {
                 | Inspection::ChangedKeys(..)
                 | Inspection::Heads { .. }
                 | Inspection::Patch { .. } => version_of(FormatLevel::BULK_READS),
+                Inspection::ReplicaTime(_)
+                | Inspection::ReplicaPage(..)
+                | Inspection::ReplicaCatalog => VERSION_REPLICA_SCANS,
             },
             Self::ReadMany { .. } => VERSION_BATCHES,
             Self::SelectMany { select, .. } => version_of(select.level()).max(VERSION_FEWER_ROUNDS),

@@ -43,6 +43,7 @@ impl Answers {
         logs: &mut Logs,
     ) {
         let least: Least = match body {
+            ClientRequest::Inspect { inspection, .. } if inspection.is_for_replica() => return,
             ClientRequest::Read { shard, .. }
             | ClientRequest::ReadAt { shard, .. }
             | ClientRequest::ScanAt { shard, .. }

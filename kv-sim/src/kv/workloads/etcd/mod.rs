@@ -4,6 +4,7 @@
 //! and the [`model`] must get from the one state to the other with the same response. Step by step, that replays all
 //! requests in revision order, and needs no guesses about unknown outcomes or expired leases.
 
+mod history;
 mod model;
 mod requests;
 mod watcher;
@@ -23,7 +24,7 @@ use kv_etcd::messages::{
     PutRequest, RangeRequest, RangeResponse, ResponseHeader, TxnRequest, TxnResponse,
     WatchCreateRequest, WatchRequest,
 };
-use kv_etcd::{Hub, Memory, Result, Session, Status};
+use kv_etcd::{Hub, Limits, Memory, Replica, Result, Session, Status};
 use kv_task::{Store as _, answer, catalog, join_all, race};
 use kv_watch::Leases;
 
@@ -211,6 +212,8 @@ impl Client {
                 3..8 => Box::pin(self.lock()).await,
                 8 => Box::pin(self.keep_alive()).await,
                 9 if self.rng.chance(200_000) => Box::pin(self.compact()).await,
+                10 => Box::pin(self.read_replica()).await,
+                11 => Box::pin(self.resume_late()).await,
                 _ => Box::pin(self.transact()).await,
             };
         }
@@ -347,6 +350,24 @@ impl Client {
             progress_count: 1 + self.rng.below(3),
         };
         match race(async { Err(hub.run().await) }, session.watch(&hub, &mut watcher)).await? {}
+    }
+
+    /// Reads what some node has applied, which needs no quorum.
+    async fn read_replica(&mut self) -> Result {
+        let store: &Store = &self.oracle.store;
+        let members = answer::map(store.call(Call::Map).await?).map.members;
+        let address = members[self.rng.index(members.len())].address.clone();
+        let replica = Replica::open(store.clone(), address).await?;
+        let etcd = replica.etcd(0, Memory::new(4 << 20), Limits::default())?;
+        let session = etcd.session(replica, UserId::ANONYMOUS, Arc::new(|_, _| Ok(())));
+        let limit: i64 = self.rng.below(4) as i64;
+        let request =
+            RangeRequest { key: KEYS.into(), range_end: "k0".into(), limit, ..Default::default() };
+        let mut response: RangeResponse = session.range(request.clone()).await?;
+        let state: State =
+            self.oracle.state(KEYS, revision_of(response.header.take().as_ref())).await?;
+        self.oracle.equal("a read without a quorum", &response, &model::range(&state, &request));
+        Ok(())
     }
 
     async fn compact(&self) -> Result {

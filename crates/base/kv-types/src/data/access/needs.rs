@@ -149,9 +149,12 @@ impl Judge<'_> {
                 Inspection::RandomFields { key, .. } | Inspection::Patch { key, .. } => {
                     self.key(Right::Read, key)
                 }
+                Inspection::ReplicaCatalog => self.admitted(),
                 Inspection::KeyCount(_)
                 | Inspection::KeyAt(..)
                 | Inspection::StringCount(_)
+                | Inspection::ReplicaTime(_)
+                | Inspection::ReplicaPage(..)
                 | Inspection::ChangedKeys(..)
                 | Inspection::Heads { .. }
                 | Inspection::Elements(..) => self.range(&inspection.keys()),

@@ -1,0 +1,185 @@
+//! Reads without a quorum: serializable ranges, the status and the member list.
+//!
+//! A [`Replica`] is a read-only [`Store`] that answers from what one node has applied. Its "current" timestamp is the
+//! newest one at which that node has all writes to the etcd keys. The usual code thus returns a consistent state, which
+//! may be old, with its true revision.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use kv_router::{Answer, Call, TxnHandle};
+use kv_task::{Store, answer, mismatch};
+use kv_types::id::{Address, KeyspaceId, NodeId, ShardId, Timestamp};
+use kv_types::keyspace::{Catalog, Keyspaces};
+use kv_types::op::{Found, Key, KeyRange, Page, PageLimit};
+use kv_types::read::{Inspection, Lookups};
+use kv_types::time::Instant;
+use kv_types::txn::Age;
+use kv_types::values::{Done, ErrorKind, Output, ValueError};
+use kv_types::wire::MapView;
+use kv_types::{codec, lease, planted, revision, ring};
+
+use crate::memory::Memory;
+use crate::messages::MemberListResponse;
+use crate::mutants::Mutant;
+use crate::session::Etcd;
+use crate::span::Span;
+use crate::status::{Result, Status};
+use crate::validate::Limits;
+
+/// The replicas of one node.
+#[derive(Clone)]
+pub struct Replica<S> {
+    store: S,
+    address: Address,
+    catalog: Arc<Catalog>,
+    view: Arc<MapView>,
+}
+
+type StoreResult<S, T> = std::result::Result<T, <S as Store>::Error>;
+
+impl<S: Store + 'static> Replica<S> {
+    /// The replicas of the node at `address`. `store` needs all permissions.
+    pub async fn open(store: S, address: Address) -> Result<Self> {
+        let view: MapView = answer::map(store.call(Call::MapOf(address.clone())).await?);
+        let is_here = |id: &NodeId| view.map.member(*id).is_some_and(|it| it.address == address);
+        let is_held = |shard: &ShardId| {
+            view.map.entry(*shard).is_some_and(|it| it.voters.iter().any(is_here))
+        };
+        // Every shard has a copy of the catalog.
+        let shard =
+            (1..=view.map.shard_count()).map(ShardId).find(is_held).ok_or(Status::NO_LEADER)?;
+        let inspection = Box::new(Inspection::ReplicaCatalog);
+        let call = Call::InspectReplica(address.clone(), shard, Timestamp::MAX, inspection);
+        let Ok(Output::Bytes(encoded)) = answer::done(store.call(call).await?).result else {
+            mismatch()
+        };
+        let catalog: Catalog = codec::decode(&encoded).or(Err(Status::NO_LEADER))?;
+        Ok(Self { store, address, catalog: catalog.into(), view: view.into() })
+    }
+
+    /// The same replicas, read with the permissions of another store.
+    #[must_use]
+    pub fn acting_as(&self, store: S) -> Self {
+        Self { store, ..self.clone() }
+    }
+
+    /// The etcd keyspace. Unlike [`Etcd::open`], this cannot create it.
+    pub fn etcd(&self, member_id: u64, memory: Memory, limits: Limits) -> Result<Arc<Etcd<Self>>> {
+        let id = |name: &str| self.catalog.named(name).map(|it| it.id).or(Err(Status::NO_LEADER));
+        let keyspaces: [KeyspaceId; 2] = [id(revision::KEYSPACE)?, id(lease::KEYSPACE)?];
+        Ok(Etcd::new(self.clone(), keyspaces, &self.view.map, member_id, memory, limits).into())
+    }
+
+    /// `Cluster.MemberList`.
+    pub async fn members(&self, member_id: u64) -> Result<MemberListResponse> {
+        crate::members::published(self, member_id).await
+    }
+
+    /// Returns whether the cluster can serve the etcd keys. The store's deadline limits the wait.
+    pub async fn has_quorum(&self) -> bool {
+        let Ok(keys) = self.etcd_keys() else { return true };
+        // This needs both the oracle and the leader of the key.
+        let probe = async {
+            let at: Timestamp = kv_task::catalog::timestamp(&self.store).await?;
+            self.store.call(Call::GetAt { key: keys.start, at }).await
+        };
+        !probe.await.is_err_and(|error| Status::from(error).is_temporary())
+    }
+
+    fn etcd_keys(&self) -> std::result::Result<KeyRange, ValueError> {
+        Ok(Span::ALL.stored(self.catalog.named(revision::KEYSPACE)?.id))
+    }
+
+    async fn inspect(&self, at: Timestamp, inspection: Inspection) -> StoreResult<S, Answer> {
+        let shard: ShardId = ring::shard_of(&inspection.keys().start, self.view.map.shard_count());
+        self.store
+            .call(Call::InspectReplica(self.address.clone(), shard, at, inspection.into()))
+            .await
+    }
+
+    async fn time(&self, range: KeyRange) -> StoreResult<S, Timestamp> {
+        let done: Done =
+            answer::done(self.inspect(Timestamp::MAX, Inspection::ReplicaTime(range)).await?);
+        done.result?;
+        Ok(done.moment.unwrap_or_default().at)
+    }
+
+    async fn page(
+        &self,
+        range: KeyRange,
+        mut at: Timestamp,
+        limit: PageLimit,
+    ) -> StoreResult<S, Page> {
+        planted!(Mutant::ReplicaPagesDiffer, at = self.time(range.clone()).await?);
+        let answer: Answer = self.inspect(at, Inspection::ReplicaPage(range, limit)).await?;
+        let Answer::Page(page) = answer else {
+            answer::done(answer).result?;
+            mismatch()
+        };
+        Ok(page)
+    }
+
+    async fn get(&self, key: Key, at: Option<Timestamp>) -> StoreResult<S, Option<Found>> {
+        let end = Key { bytes: [&key.bytes[..], &[0]].concat().into(), ..key };
+        let range = KeyRange { start: key, end: Some(end) };
+        let at: Timestamp = match at {
+            Some(at) => at,
+            None => self.time(range.clone()).await?,
+        };
+        Ok(self.page(range, at, PageLimit::MAX).await?.rows.pop().map(|row| row.found))
+    }
+
+    /// Answers [`Inspection::StringCount`].
+    async fn count(&self, range: KeyRange, at: Timestamp) -> StoreResult<S, Done> {
+        let Page { rows, next } = self.page(range, at, PageLimit::MAX).await?;
+        let count: Vec<u8> = (rows.len() as u64).to_be_bytes().into();
+        let values = vec![Some(count.into()), next.map(|key| key.bytes)];
+        Ok(Done { moment: Some(at.into()), result: Ok(Output::Values(values)) })
+    }
+}
+
+fn needs_quorum() -> ValueError {
+    ErrorKind::Invalid.because("this request needs a quorum")
+}
+
+impl<S: Store + 'static> Store for Replica<S> {
+    type Error = S::Error;
+
+    #[expect(clippy::wildcard_enum_match_arm, reason = "any other call needs a quorum")]
+    async fn call(&self, call: Call) -> StoreResult<S, Answer> {
+        Ok(match call {
+            Call::Timestamp => Answer::Timestamp(self.time(self.etcd_keys()?).await?),
+            Call::Get { key } => Answer::Got(self.get(key, None).await?),
+            Call::GetAt { key, at } => Answer::Got(self.get(key, Some(at)).await?),
+            // The caller then reads each key alone.
+            Call::GetMany(_) => Answer::Lookups(Lookups { at: Timestamp(0), results: Vec::new() }),
+            Call::ScanAt { range, at, limit } => Answer::Page(self.page(range, at, limit).await?),
+            Call::Inspect(_, at, inspection) => match *inspection {
+                Inspection::StringCount(range) => Answer::Done(self.count(range, at).await?.into()),
+                _ => return Err(needs_quorum().into()),
+            },
+            Call::Keyspaces => Answer::Keyspaces(Keyspaces {
+                catalog: Catalog::clone(&self.catalog),
+                followed: self.catalog.version,
+                usage: Default::default(),
+            }),
+            Call::Map => Answer::Map(MapView { map: self.view.map.clone(), leaders: Vec::new() }),
+            _ => return Err(needs_quorum().into()),
+        })
+    }
+
+    async fn begin(&self, _age: Age) -> StoreResult<S, TxnHandle> {
+        Err(needs_quorum().into())
+    }
+
+    fn abandon(&self, _txn: TxnHandle) {}
+
+    fn now(&self) -> Instant {
+        self.store.now()
+    }
+
+    fn sleep(&self, time: Duration) -> impl Future<Output = ()> + Send {
+        self.store.sleep(time)
+    }
+}
