@@ -369,7 +369,10 @@ fn confine(call: &mut Call, keyspace: KeyspaceId) {
         | Call::Run { key, .. }
         | Call::Write(WriteOp::Put { key, .. } | WriteOp::Delete { key })
         | Call::Write(
-            WriteOp::Cas { key, .. } | WriteOp::Update { key, .. } | WriteOp::Revise { key, .. },
+            WriteOp::Cas { key, .. }
+            | WriteOp::Update { key, .. }
+            | WriteOp::Revise { key, .. }
+            | WriteOp::Etcd { key, .. },
         )
         | Call::Txn { op: TxnOp::Get { key } | TxnOp::GetForUpdate { key }, .. }
         | Call::Txn { op: TxnOp::Put { key, .. } | TxnOp::Delete { key }, .. }

@@ -29,7 +29,7 @@ pub mod tables;
 
 pub use kv_router as client;
 pub use kv_types::{
-    access, availability, cluster, cluster_time, codec, connection, eventual, feed, id, index,
-    keyspace, lease, level, machine, marks, meeting, mutants, op, read, revision, ring, rng, runs,
-    storage, time, txn, values, wire, zones,
+    access, availability, cluster, cluster_time, codec, connection, etcd, eventual, feed, id,
+    index, keyspace, lease, level, machine, marks, meeting, mutants, op, read, revision, ring, rng,
+    runs, storage, time, txn, values, wire, zones,
 };

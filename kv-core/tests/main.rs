@@ -5,6 +5,7 @@
 
 mod availability;
 mod configuration;
+mod etcd;
 mod gossip;
 mod machine;
 mod meta;

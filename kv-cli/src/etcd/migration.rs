@@ -46,6 +46,7 @@ struct Migration<'a> {
     session: &'a Session,
     args: &'a MigrateArgs,
     source: Remote,
+    etcd: Arc<Etcd<Client>>,
     target: kv_etcd::Session<Client>,
     revision: i64,
     /// The granted TTLs of the source's leases.
@@ -199,11 +200,12 @@ impl<'a> Migration<'a> {
         let target = etcd.session(store, owner, Arc::new(|_, _| Ok(())));
         let RangeResponse { header, count, .. } =
             session.client.wait(target.range(RangeRequest { count_only: true, ..all_keys() }))?;
+        let is_counted: bool = etcd.counts_writes();
         let (what, next): (String, &str) = match header.unwrap_or_default() {
             own if own.cluster_id == cluster_id => {
                 ("the source is this cluster".into(), "Check the URL and --endpoints.")
             }
-            own if own.revision <= revision => (
+            own if own.revision <= revision && !is_counted => (
                 format!(
                     "the source's revision {revision} is above this cluster's {}",
                     own.revision
@@ -219,12 +221,11 @@ impl<'a> Migration<'a> {
                 && !view.access.ignores_logins() =>
             {
                 (
-                    "the source has leases, and here only the user who owns a lease can renew it"
-                        .into(),
+                    "the source has leases, and here each lease has an owner".into(),
                     "Name the user of your etcd clients with --lease-owner.",
                 )
             }
-            _ => return Ok(Self { session, args, source, target, revision, leases }),
+            _ => return Ok(Self { session, args, source, etcd, target, revision, leases }),
         };
         Err(Failure::Mistyped { what, next: Some(next.into()) })
     }
@@ -256,6 +257,8 @@ impl<'a> Migration<'a> {
 
     fn copy(&mut self) -> Result<Comparison, Failure> {
         let client = &self.session.client;
+        // Clients that have seen the source's revisions must not see lower ones, nor resume a watch at the next one.
+        client.wait(self.etcd.raise_revision(self.revision + 2))?;
         for lease in client.wait(self.target.lease_leases())?.leases {
             let request = LeaseTimeToLiveRequest { id: lease.id, keys: false };
             if !self.leases.contains_key(&lease.id)
@@ -274,8 +277,11 @@ impl<'a> Migration<'a> {
             .try_for_each(|(id, ttl)| client.wait(self.target.import_lease(*id, *ttl)))?;
         // The revisions during the copy are no states of the source.
         let revision: i64 = self.target_revision()?;
-        client.wait(self.target.compact(CompactionRequest { revision }))?;
-        Ok(comparison)
+        match client.wait(self.target.compact(CompactionRequest { revision })) {
+            // Nothing was written since the last compaction.
+            Err(status) if status != Status::COMPACTED => Err(status.into()),
+            Ok(_) | Err(_) => Ok(comparison),
+        }
     }
 
     fn target_revision(&self) -> Result<i64, Failure> {

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use kv_client::{ClientError, Key, Timestamp};
 use kv_router::CallError;
-use kv_types::lease;
 use kv_types::wire::Refusal;
+use kv_types::{lease, revision};
 
 use crate::failure::Failure;
 use crate::output::{counted, warn};
@@ -25,7 +25,16 @@ impl LeasedKeys {
         }
         let versions = session.client.keyspaces().and_then(|view| {
             let system = view.catalog.named(lease::KEYSPACE).ok().map(|keyspace| keyspace.id);
-            session.client.wait(kv_transfer::leased_keys(&session.cluster(), system, at))
+            let etcd = view.catalog.named(revision::KEYSPACE).ok().map(|keyspace| keyspace.id);
+            let etcd = etcd.filter(|id| *id == session.client.keyspace_id());
+            let mut versions =
+                session.client.wait(kv_transfer::leased_keys(&session.cluster(), system, at))?;
+            versions.extend(session.client.wait(kv_transfer::leased_etcd_keys(
+                &session.cluster(),
+                etcd,
+                at,
+            ))?);
+            Ok(versions)
         });
         match versions {
             Ok(versions) => Ok(Self { versions, skipped_count: 0 }),

@@ -178,7 +178,9 @@ async fn write(txn: &mut Transaction, op: WriteOp) -> Result<WriteResult, Client
                 version: if applied { committed } else { found.map(|old| old.version) },
             }
         }
-        WriteOp::Revise { .. } => return Err(unsupported("writes of the etcd API")),
+        WriteOp::Revise { .. } | WriteOp::Etcd { .. } => {
+            return Err(unsupported("writes of the etcd API"));
+        }
         WriteOp::Update { key, op } => {
             let done = answer::done(update(txn, key, &op).await?);
             done.result.as_ref().map_err(Clone::clone)?;

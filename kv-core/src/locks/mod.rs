@@ -36,7 +36,8 @@
 //! orders the writes of one key. Such a write is *in flight* from
 //! [`begin_write`](LockTable::begin_write) to [`end_write`](LockTable::end_write), when its effect
 //! can be read; until then no lock on the key is granted. While there is a claim on a key, a write
-//! must ask for the lock, and queues like any other owner.
+//! must ask for the lock, and queues like any other owner. A write that may touch any key of a range
+//! is in flight on all of it.
 //!
 //! # Cost
 //!
@@ -98,6 +99,8 @@ pub struct LockTable<O> {
     owners: BTreeMap<O, BTreeMap<Place, Target>>,
     /// The number of writes in flight without a lock, for each key that has any.
     in_flight: BTreeMap<Key, u32>,
+    /// The same for ranges, of which there are very few.
+    ranges_in_flight: BTreeMap<KeyRange, u32>,
     /// Claims that were granted to waiters and that [`LockTable::take_granted`] has not returned
     /// yet.
     granted: Vec<(O, Target)>,
@@ -114,6 +117,7 @@ impl<O> Default for LockTable<O> {
             ranges: BTreeMap::new(),
             owners: BTreeMap::new(),
             in_flight: BTreeMap::new(),
+            ranges_in_flight: BTreeMap::new(),
             granted: Vec::new(),
             next_number: 0,
             latest: Instant::ZERO,
@@ -201,6 +205,28 @@ impl<O: Copy + Ord + Debug> LockTable<O> {
         }
     }
 
+    /// Returns whether there is no claim on any key of the range.
+    pub fn is_range_free(&self, range: &KeyRange) -> bool {
+        self.owners.is_empty() || self.lines(&Target::Range(range.clone())).next().is_none()
+    }
+
+    /// Begins a write of a range without a lock. The range must be free, or be locked by the caller.
+    pub fn begin_range_write(&mut self, range: &KeyRange) {
+        *self.ranges_in_flight.entry(range.clone()).or_insert(0) += 1;
+    }
+
+    /// Ends a write that [`begin_range_write`](Self::begin_range_write) began.
+    pub fn end_range_write(&mut self, range: &KeyRange) {
+        let count = self.ranges_in_flight.get_mut(range).expect("only what has begun ends");
+        *count -= 1;
+        if *count == 0 {
+            self.ranges_in_flight.remove(range);
+            if !self.owners.is_empty() {
+                self.grant_freed(&[Target::Range(range.clone())]);
+            }
+        }
+    }
+
     /// Returns the locks that were granted to waiters since the last call, in that order.
     pub fn take_granted(&mut self) -> Vec<(O, Target)> {
         core::mem::take(&mut self.granted)
@@ -255,7 +281,9 @@ impl<O: Copy + Ord + Debug> LockTable<O> {
     /// Returns whether a write of the key is in flight, or an owner holds an exclusive lock on it.
     pub fn is_being_written(&self, key: &Key) -> bool {
         let is_exclusive = |(_, mode)| mode == LockMode::Exclusive;
-        self.in_flight.contains_key(key) || self.holders(key).any(is_exclusive)
+        self.in_flight.contains_key(key)
+            || self.ranges_in_flight.keys().any(|range| range.contains(key))
+            || self.holders(key).any(is_exclusive)
     }
 
     /// Returns whether there is no claim and no write in flight.
@@ -264,6 +292,7 @@ impl<O: Copy + Ord + Debug> LockTable<O> {
             && self.ranges.is_empty()
             && self.owners.is_empty()
             && self.in_flight.is_empty()
+            && self.ranges_in_flight.is_empty()
     }
 
     /// All owners that hold or wait for a lock.
@@ -348,6 +377,7 @@ impl<O: Copy + Ord + Debug> LockTable<O> {
 
     fn is_blocked(&self, target: &Target, claim: &Claim<O>) -> bool {
         self.in_flight.range::<Key, _>(target.bounds()).next().is_some()
+            || self.ranges_in_flight.keys().any(|range| target.overlaps(range))
             || self.blockers(target, *claim).next().is_some()
     }
 

@@ -259,6 +259,7 @@ impl Rights {
         {
             shards.truncate(allowance(login).max(1));
         }
+        access.identify_actor(caller, request);
         let mut verdict: Result<(), Refusal> = access.judge_naming(caller, request, schema, &names);
         match &verdict {
             Ok(()) => {}

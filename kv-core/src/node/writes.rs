@@ -13,6 +13,7 @@
 
 use alloc::boxed::Box;
 use core::mem;
+use core::time::Duration;
 
 use super::shared::Core;
 use super::shared::locking::{Locking, Owner};
@@ -20,13 +21,17 @@ use super::shared::proposals::{may_end_wait, refused};
 use super::shared::replica::Replica;
 use super::shared::stamps::Asked;
 use super::shared::waiting::{AwaitingTimestamp, Hold, PendingWrite, ReplyTo, Work};
-use crate::id::{RequestId, ShardId, Timestamp};
+use crate::id::{KeyspaceId, RequestId, ShardId, Timestamp};
 use crate::locks::{Acquire, LockMode, Target};
 use crate::op::{Key, WriteOp};
 use crate::time::Instant;
 use crate::txn::Age;
 use crate::values::Moment;
 use crate::wire::{ClientReply, Refusal};
+
+/// The most that one entry advances the clock of etcd leases. A longer pause means that the leader could not propose
+/// anything, so nobody could renew a lease either.
+const LEASE_CLOCK_STEP_MAX: Duration = Duration::from_secs(1);
 
 /// The answer of the lock table to a write of one key.
 #[derive(Debug)]
@@ -77,8 +82,17 @@ pub(super) fn begin_early_writes(core: &mut Core, shard: ShardId) {
 }
 
 /// Registers a write for a timestamp, or lets it wait for a lock.
-fn lock_key(core: &mut Core, shard: ShardId, write: AwaitingTimestamp) {
+fn lock_key(core: &mut Core, shard: ShardId, mut write: AwaitingTimestamp) {
     let Work::Write { op, .. } = &write.work else { return core.register_work(shard, write) };
+    if let WriteOp::Etcd { key: Key { keyspace, .. }, write: request } = op {
+        let keyspace: KeyspaceId = *keyspace;
+        if !request.op.needs_keys() || planted!(EtcdWritePassesLocks) {
+            write.hold = Hold::EtcdState;
+            return core.register_work(shard, write);
+        }
+        write.hold = Hold::EtcdKeys(keyspace);
+        return core.register_etcd_work(shard, keyspace, write);
+    }
     let (key, reply_to) = (op.key().clone(), write.reply_to);
     let Some(replica) = core.replicas.get_mut(&shard) else { return };
     match replica.locking.admit_write(core.now, &key, write) {
@@ -105,7 +119,7 @@ fn propose_stamped(
         Work::Write { op: WriteOp::Update { op, .. }, .. } if !may_end_wait(op) => {}
         Work::Write { op, .. } => core.wake(op.key()),
         Work::Commit { writes, .. } => core.wake_all(writes),
-        Work::Sweep => {}
+        Work::Sweep | Work::ExpireLeases { .. } => {}
     }
     // A copy of the commit may have run before the index was there, so the refusal has to go through the log.
     let mut if_aborted: Option<Box<ClientReply>> = None;
@@ -119,7 +133,16 @@ fn propose_stamped(
         return core.register_work(shard, work);
     }
     core.touched.insert(shard);
-    let AwaitingTimestamp { reply_to, work, bytes, hold } = work;
+    let AwaitingTimestamp { reply_to, mut work, bytes, hold } = work;
+    match &mut work {
+        Work::Write { op: WriteOp::Etcd { write, .. }, .. } => {
+            write.elapsed_ms = replica.locking.advance_lease_clock(core.now);
+        }
+        Work::ExpireLeases { elapsed_ms, .. } => {
+            *elapsed_ms = replica.locking.advance_lease_clock(core.now)
+        }
+        Work::Write { .. } | Work::Commit { .. } | Work::Sweep => {}
+    }
     let min_commit = work.min_commit();
     let payload = work.stamped(moment).encode();
     let proposed = match commit_ts < min_commit {
@@ -164,6 +187,15 @@ pub(super) fn use_stamps(core: &mut Core, asked: &Asked, mut next: Timestamp) {
 }
 
 impl Locking {
+    /// The milliseconds that have passed for etcd leases since this leader's last entry that told of them.
+    fn advance_lease_clock(&mut self, now: Instant) -> u32 {
+        let since: Instant = self.lease_clock_at.unwrap_or(now);
+        let elapsed: Duration = now.saturating_since(since);
+        let whole = Duration::from_millis(elapsed.as_millis() as u64);
+        self.lease_clock_at = Some(since + whole);
+        whole.min(LEASE_CLOCK_STEP_MAX).as_millis() as u32
+    }
+
     /// Begins a write of one key, or keeps it if it has to wait for a lock.
     fn admit_write(
         &mut self,

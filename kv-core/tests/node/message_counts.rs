@@ -62,6 +62,7 @@ fn letter_of(payload: &[u8]) -> Option<char> {
         Command::Noop
         | Command::RaiseBound(_)
         | Command::RaiseTime(_)
+        | Command::ExpireLeases { .. }
         | Command::RaiseWatermark { .. }
         | Command::Meta(_)
         | Command::Configuration(_)

@@ -6,6 +6,7 @@ use kv_client::Client;
 use kv_core::access::{Caller, UserId};
 use kv_core::id::{Address, KeyspaceId};
 use kv_core::keyspace::Catalog;
+use kv_core::revision;
 use tokio::sync::watch;
 
 use crate::security::Security;
@@ -38,7 +39,11 @@ async fn reap(own: &Address, security: &Security, duty: &watch::Receiver<Duty>) 
                 .as_ref()
                 .is_some_and(|catalog| catalog.knows(id) && catalog.get(id).is_none())
         };
-        match leases.reap_with(is_removed, is_purged).await {}
+        let etcd_keyspace = || Some(duty.borrow().as_ref()?.named(revision::KEYSPACE).ok()?.id);
+        tokio::select! {
+            never = leases.reap_with(is_removed, is_purged) => match never {},
+            never = kv_etcd::reap_linked_leases(&leases, etcd_keyspace) => match never {},
+        }
     }
     tokio::time::sleep(std::time::Duration::from_secs(1)).await;
 }

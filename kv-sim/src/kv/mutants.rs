@@ -376,8 +376,18 @@ pub(super) const ALL: &[Mutant] = mutants! {
     Core::EtcdProgressEarly: "etcd/calm", 0, "etcd";
     Core::EtcdLeaseExpiresEarly: "etcd/calm", 0, "etcd";
     Core::EtcdLockSkipsHolder: "etcd/calm", 0, "etcd";
+    Core::EtcdWritePassesLocks: "etcd/contention", 0, "transaction-steps";
+    Core::DirectWriteWithoutEvent: "etcd/calm", 0, "etcd";
+    Core::EtcdRetryRunsAgain: "etcd/failures", 1, "etcd";
+    Core::EtcdFailedTxnKeepsPut: "etcd/calm", 0, "etcd";
+    Core::EtcdSweepRemovesKeptVersion: "etcd/calm", 2, "etcd";
+    Core::EtcdRenewalIgnored: "etcd/calm", 0, "etcd";
+    Core::EtcdWorkCountedByPages: "etcd/contention", 0, "same-states";
+    Core::EtcdOldKeySkipped: "etcd/upgrade", 1, "etcd";
+    Etcd::EtcdLinkOutlivesLease: "etcd/calm", 0, "convergence";
+    Etcd::EtcdWatchNotWoken: "etcd/calm", 0, "etcd";
     Etcd::EtcdCompactedAtPresent: "etcd/calm", 0, "etcd";
-    Etcd::ReplicaPagesDiffer: "etcd/calm", 0, "etcd";
+    Etcd::ReplicaPagesDiffer: "etcd/calm", 6, "etcd";
     Storage::DirectorySyncSkipped: "storage/torn-writes", 0, "false-damage";
     Storage::FlushWithoutApplied: "storage/torn-writes", 0, "false-damage";
     Storage::TombstoneDroppedEarly: "storage/torn-writes", 0, "same-states";
@@ -412,6 +422,7 @@ pub(super) const ALL: &[Mutant] = mutants! {
     Transfer::ResumeMergesBackups: "recovery/bucket", 20, "restore-points";
     Transfer::FieldExpiryLost: "recovery/bucket", 0, "restore-points";
     Transfer::PatchOnLaterBase: "recovery/bucket", 35, "restore-points";
+    Transfer::EtcdMarginMissing: "etcd/restores", 0, "etcd";
     Transfer::PatchRepeated: "recovery/bucket", 8, "restore-points";
     Core::ManualBackupPruned: "recovery/bucket", 10, "restore-points";
     Core::IssuesBeforeStep: "time/three-nodes", 1, "clock-part";

@@ -22,6 +22,8 @@ const FUNCTIONS: &str = r#"
 
 /// As the last expected line of a response: the rest, such as an endless stream, is not read.
 const MORE: &str = "...";
+/// Requests that a release did not implement, with the output that they have now. The transcripts never change.
+const IMPLEMENTED: [(&str, [&str; 2]); 1] = [("@etcd maintenance/defragment '{}'", ["200", "{}"])];
 
 /// A command with what is expected of it.
 #[derive(Debug, Default)]
@@ -160,6 +162,10 @@ fn run(path: &Path, cluster: &Cluster, at: usize, variables: Vec<(&str, String)>
     let mut session = Session { cluster, at, variables, directory: directory.path(), redis: None };
     let mut version = String::new();
     for mut step in steps {
+        if let Some((_, output)) = IMPLEMENTED.iter().find(|(command, _)| *command == step.command)
+        {
+            step.output = output.map(String::from).into();
+        }
         let filled = |text: &str| text.replace("{version}", &version).replace("{nobody}", &nobody);
         let (command, input) = (filled(&step.command), filled(&step.input));
         let printed = if let Some(words) = command.strip_prefix('@') {

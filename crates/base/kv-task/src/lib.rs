@@ -23,6 +23,7 @@ pub mod answer;
 mod attempts;
 pub mod budget;
 pub mod catalog;
+pub mod etcd;
 mod runner;
 mod shared;
 mod store;

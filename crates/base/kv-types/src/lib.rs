@@ -26,8 +26,8 @@ pub mod wire;
 // The folders group the sources; these are the public paths.
 pub use base::{codec, id, level, rng, time};
 pub use data::{
-    access, eventual, feed, index, keyspace, lease, locks, op, program, read, revision, tables,
-    txn, values,
+    access, etcd, eventual, feed, index, keyspace, lease, locks, op, program, read, revision,
+    tables, txn, values,
 };
 pub use machine::storage;
 pub use observe::status;

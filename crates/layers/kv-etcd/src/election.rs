@@ -8,10 +8,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use kv_task::{Store, race};
 use kv_types::access::Right;
-use kv_types::id::Timestamp;
-use kv_types::{planted, revision};
+use kv_types::planted;
 
-use crate::hub::Hub;
+use crate::hub::{Hub, Until};
 use crate::messages::{
     CampaignRequest, CampaignResponse, Compare, DeleteRangeRequest, Event, HeaderResponse,
     KeyValue, LeaderKey, LeaderRequest, LeaderResponse, LeaseGrantRequest, ProclaimRequest,
@@ -52,8 +51,8 @@ fn if_unchanged(leader: &LeaderKey, op: RequestOp) -> TxnRequest {
     TxnRequest { compare: vec![compare], success: vec![op], failure: Vec::new() }
 }
 
-fn position_of(header: Option<&ResponseHeader>) -> Timestamp {
-    revision::timestamp(header.map_or(0, |header| header.revision))
+fn position_of(header: Option<&ResponseHeader>) -> i64 {
+    header.map_or(0, |header| header.revision)
 }
 
 fn required(leader: Option<LeaderKey>) -> Result<LeaderKey> {
@@ -100,7 +99,7 @@ impl<S: Store + 'static> Session<S> {
             .and_then(|it| it.response_range?.kvs.pop())
             .unwrap_or_default()
             .create_revision;
-        let is_new: bool = rev == entered.header.unwrap_or_default().revision;
+        let is_new: bool = !entered.succeeded && rev == entered.header.unwrap_or_default().revision;
         let leader = LeaderKey { name, key, rev, lease };
         let header =
             race(self.await_turn_patiently(hub, &leader), async { Err(interrupted.await) }).await;
@@ -139,7 +138,7 @@ impl<S: Store + 'static> Session<S> {
             let mut earlier: RangeResponse =
                 responses.pop().and_then(|it| it.response_range).ok_or(Status::SESSION_EXPIRED)?;
             let Some(previous) = earlier.kvs.pop() else { return Ok(header) };
-            let mut position: Timestamp = position_of(header.as_ref());
+            let mut position: i64 = position_of(header.as_ref());
             let is_relevant = |event: &Event| {
                 event.kind == event_type::DELETE
                     && event.kv.iter().any(|kv| kv.key == previous.key || kv.key == own.key)
@@ -193,12 +192,12 @@ impl<S: Store + 'static> Session<S> {
         name: &[u8],
         last: &LeaderResponse,
     ) -> Result<LeaderResponse> {
-        let (mut position, span): (Timestamp, Span) =
+        let (mut position, span): (i64, Span) =
             (position_of(last.header.as_ref()), contenders(name));
         loop {
             // Looking at each revision in turn shows every proclamation, however quickly they follow each other.
             let mut revision: i64 = 0;
-            if position > Timestamp(0) {
+            if position > 0 {
                 revision = next_events(hub, &span, &mut position)
                     .await?
                     .swap_remove(0)
@@ -210,11 +209,7 @@ impl<S: Store + 'static> Session<S> {
                 .fork()
                 .range(RangeRequest { revision, ..by_creation(name, sort_order::ASCEND) })
                 .await?;
-            position = if revision > 0 {
-                revision::timestamp(revision)
-            } else {
-                position_of(found.header.as_ref())
-            };
+            position = if revision > 0 { revision } else { position_of(found.header.as_ref()) };
             let kv: Option<KeyValue> = found.kvs.pop();
             if kv.is_some() && kv != last.kv {
                 return Ok(LeaderResponse { header: self.etcd.header(position), kv });
@@ -227,13 +222,23 @@ impl<S: Store + 'static> Session<S> {
 async fn next_events<S: Store + 'static>(
     hub: &Hub<S>,
     span: &Span,
-    position: &mut Timestamp,
+    position: &mut i64,
 ) -> Result<Vec<Event>> {
+    let subscription = hub.subscribe();
+    subscription.add(0, span.clone());
+    let mut is_behind: bool = true;
     loop {
-        hub.passed(*position).await?;
-        let events: Vec<Event> = hub.read(span, position, hub.mark(), false).await?;
-        if !events.is_empty() {
-            return Ok(events);
+        subscription.wait(if is_behind { Until::Now } else { Until::Woken }).await?;
+        let (mark, woken) = subscription.take();
+        if let Some(after) = woken.get(&0).filter(|_| !is_behind) {
+            *position = (*position).max(*after);
         }
+        if *position < mark {
+            let events: Vec<Event> = hub.read(span, position, mark, false).await?;
+            if !events.is_empty() {
+                return Ok(events);
+            }
+        }
+        is_behind = *position < mark;
     }
 }

@@ -1,44 +1,41 @@
-//! The `Lease` service. An etcd lease is a [lease of the store](kv_watch::Leases) whose number is etcd's id.
+//! The `Lease` service. The shard keeps the leases and expires them, except for [legacy](crate::legacy) ones.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
-use kv_router::{Answer, Call};
-use kv_task::{Store, answer, catalog};
+use bytes::Bytes;
+use kv_task::Store;
 use kv_types::access::Right;
+use kv_types::etcd::{Applied, Attached, Failure, Op, Query, TTL_MAX};
 use kv_types::id::Timestamp;
-use kv_types::lease::{LEASES, LeaseId};
-use kv_types::op::{Expect, Found, Key, KeyRange, PageLimit, Value, WriteOp, WriteResult};
 use kv_types::planted;
-use kv_watch::Leases;
 
 use crate::messages::{
     HeaderResponse, Lease, LeaseGrantRequest, LeaseLeasesResponse, LeaseResponse,
     LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,
 };
-use crate::range::Source;
 use crate::session::Session;
-use crate::span::{Span, TAG};
+use crate::span::{self, Span};
 use crate::status::{Result, Status};
 
-/// The TTLs in seconds. Like etcd with its default timing, we extend a shorter one.
+/// The shortest TTL in seconds. Like etcd with its default timing, we extend a shorter one.
 const TTL_MIN: i64 = 2;
-pub(crate) const TTL_MAX: i64 = 365 * 86_400;
+
+fn seconds(time: Duration) -> i64 {
+    time.as_secs().cast_signed()
+}
 
 impl<S: Store + 'static> Session<S> {
-    pub(crate) fn leases(&self) -> Leases<S> {
-        Leases {
-            store: self.store.clone(),
-            system: self.etcd.system,
-            shard_count: self.etcd.shard_count,
+    /// Runs an operation on a lease. Returns none if the lease can only be a native one.
+    async fn on_lease(&self, op: Op) -> Result<Option<Applied>> {
+        self.etcd.await_upgrade_check().await?;
+        if self.etcd.is_legacy() {
+            return Ok(None);
         }
-    }
-
-    pub(crate) fn lease_id(&self, id: i64) -> LeaseId {
-        LeaseId { user: self.user, number: id.cast_unsigned() }
-    }
-
-    pub(crate) fn lease_key(&self, id: i64) -> Key {
-        self.etcd.system_key(self.lease_id(id).key())
+        match self.submit(op).await? {
+            Err(Failure::NoLease(_) | Failure::Linked) => Ok(None),
+            result => result.map(Some).map_err(Status::of_failure),
+        }
     }
 
     /// `Lease.LeaseGrant`.
@@ -46,70 +43,73 @@ impl<S: Store + 'static> Session<S> {
         let ttl: i64 = Some(request.ttl.max(TTL_MIN))
             .filter(|ttl| *ttl <= TTL_MAX)
             .ok_or(Status::TTL_TOO_LARGE)?;
-        let mut ttl_ms: i64 = ttl * 1_000;
+        let mut ttl_ms: u64 = ttl.cast_unsigned() * 1_000;
         planted!(EtcdLeaseExpiresEarly, ttl_ms -= 1_000);
+        self.etcd.await_upgrade_check().await?;
+        let is_chosen: bool = request.id != 0;
         loop {
-            let id: i64 = if request.id == 0 { self.etcd.new_lease_id() } else { request.id };
-            let value = Value::string(ttl_ms.to_string());
-            let create = WriteOp::Cas { key: self.lease_key(id), expect: Expect::Absent, value };
-            match self.store.call(Call::Write(create)).await? {
-                Answer::Written(WriteResult::Cas { applied: true, version: Some(at) }) => {
-                    // Lock keys are named after the id alone. Checking after the write lets no two users both succeed.
-                    if request.id != 0
-                        && !self.namesakes(id).await.or(Err(Status::TIMED_OUT))?.is_empty()
-                    {
-                        self.leases().revoke(self.lease_id(id)).await.or(Err(Status::TIMED_OUT))?;
-                        return Err(Status::LEASE_EXISTS);
-                    }
-                    return Ok(LeaseResponse { header: self.etcd.header(at), id, ttl });
+            let id: i64 = if is_chosen { request.id } else { self.etcd.new_lease_id() };
+            match self.try_grant(id, ttl_ms, is_chosen).await? {
+                Some(revision) => {
+                    return Ok(LeaseResponse { header: self.etcd.header(revision), id, ttl });
                 }
-                _ if request.id != 0 => return Err(Status::LEASE_EXISTS),
-                _ => {}
+                None if is_chosen => return Err(Status::LEASE_EXISTS),
+                None => {}
             }
         }
     }
 
-    /// The leases of other users that have this id.
-    async fn namesakes(&self, id: i64) -> Result<Vec<LeaseId>> {
-        let (access, mut found) =
-            (answer::access(self.etcd.store.call(Call::Access).await?).access, Vec::new());
-        for &user in access.users.keys() {
-            let lease = LeaseId { user, ..self.lease_id(id) };
-            let get = Call::Get { key: self.etcd.system_key(lease.key()) };
-            if user != self.user && answer::found(self.etcd.store.call(get).await?).is_some() {
-                found.push(lease);
-            }
+    /// Returns the revision, or none if the id is taken.
+    async fn try_grant(&self, id: i64, ttl_ms: u64, is_chosen: bool) -> Result<Option<i64>> {
+        if self.etcd.is_legacy() {
+            return Box::pin(self.grant_native(id, ttl_ms, is_chosen)).await;
+        } else if is_chosen && !Box::pin(self.etcd.namesakes(id)).await?.is_empty() {
+            return Ok(None);
         }
-        Ok(found)
+        match self.submit(Op::Grant { id, ttl_ms, replaces: false }).await? {
+            Err(Failure::LeaseExists) => Ok(None),
+            result => Ok(Some(result.map_err(Status::of_failure)?.revision)),
+        }
     }
 
     /// Creates or replaces a lease that another etcd server has granted.
     pub async fn import_lease(&self, id: i64, ttl: i64) -> Result {
-        // An earlier import may have named another owner. Its keys go too, and are then copied again.
-        for other in self.namesakes(id).await? {
-            self.leases().revoke(other).await?;
+        self.etcd.await_upgrade_check().await?;
+        let is_native: bool = self.etcd.is_legacy();
+        // An earlier import may have made another native lease. Its keys go too, and are then copied again.
+        for other in self
+            .etcd
+            .namesakes(id)
+            .await?
+            .into_iter()
+            .filter(|it| !is_native || it.user != self.user)
+        {
+            self.etcd.native_leases(&self.store).revoke(other).await?;
         }
-        let value = Value::string((ttl.clamp(TTL_MIN, TTL_MAX) * 1_000).to_string());
-        self.store.call(Call::Write(WriteOp::Put { key: self.lease_key(id), value })).await?;
-        Ok(())
+        let ttl_ms: u64 = ttl.clamp(TTL_MIN, TTL_MAX).cast_unsigned() * 1_000;
+        match is_native {
+            true => self.import_native(id, ttl_ms).await,
+            false => self.on_lease(Op::Grant { id, ttl_ms, replaces: true }).await.map(drop),
+        }
     }
 
     /// `Lease.LeaseRevoke`.
     pub async fn lease_revoke(&self, Lease { id }: Lease) -> Result<HeaderResponse> {
-        let at: Option<Timestamp> = self.leases().revoke_with_version(self.lease_id(id)).await?;
-        Ok(HeaderResponse { header: self.etcd.header(at.ok_or(Status::LEASE_NOT_FOUND)?) })
+        let revision: i64 = match self.on_lease(Op::Revoke(id)).await? {
+            Some(applied) => applied.revision,
+            None => Box::pin(self.revoke_native(id)).await?,
+        };
+        Ok(HeaderResponse { header: self.etcd.header(revision) })
     }
 
     /// One message of `Lease.LeaseKeepAlive`. An unknown lease has a TTL of 0.
     pub async fn lease_keep_alive(&self, Lease { id }: Lease) -> Result<LeaseResponse> {
-        // The client counts the TTL from the response, so nothing that can wait may follow the renewal.
-        let header = self.etcd.current_header().await?;
-        let ttl: Duration = match self.leases().renew(self.lease_id(id)).await.map_err(Status::from)
-        {
-            Err(status) if status == Status::LEASE_NOT_FOUND => Duration::ZERO,
-            result => result?,
+        let (revision, ttl): (i64, Duration) = match self.on_lease(Op::Renew(id)).await? {
+            Some(applied) => (applied.revision, Duration::from_millis(applied.ttl_ms)),
+            // The client counts the TTL from the response, so nothing that can wait may follow the renewal.
+            None => (self.etcd.current().await?, Box::pin(self.renew_native(id)).await?),
         };
-        Ok(LeaseResponse { header, id, ttl: ttl.as_secs().cast_signed() })
+        Ok(LeaseResponse { header: self.etcd.header(revision), id, ttl: seconds(ttl) })
     }
 
     /// `Lease.LeaseTimeToLive`. An unknown lease has a TTL of -1.
@@ -117,52 +117,51 @@ impl<S: Store + 'static> Session<S> {
         &self,
         request: LeaseTimeToLiveRequest,
     ) -> Result<LeaseTimeToLiveResponse> {
-        let (id, at): (i64, Timestamp) = (request.id, catalog::timestamp(&self.store).await?);
-        let unknown = LeaseTimeToLiveResponse {
-            header: self.etcd.header(at),
-            id,
-            ttl: -1,
-            ..Default::default()
-        };
-        let found: Option<Found> = self.read(Source::Snapshot(at), self.lease_key(id)).await?;
-        let Some(Found { version, value: Value::String(value) }) = found else {
-            return Ok(unknown);
-        };
-        let mut keys: Vec<bytes::Bytes> = Vec::new();
-        if request.keys {
-            let owned: Vec<Key> =
-                match self.leases().inspect(self.lease_id(id)).await.map_err(Status::from) {
-                    Err(status) if status == Status::LEASE_NOT_FOUND => return Ok(unknown),
-                    result => result?.keys,
-                };
-            let owned = owned
-                .iter()
-                .filter(|key| key.keyspace == self.etcd.keyspace && key.bytes.starts_with(TAG));
-            keys.extend(owned.map(|key| key.bytes.slice(TAG.len()..)));
-            keys.iter().try_for_each(|key| self.authorize(Right::Read, &Span::single(key)))?;
+        let id: i64 = request.id;
+        let (revision, times): (i64, Option<[Duration; 2]>) =
+            match self.on_lease(Op::TimeToLive(id)).await? {
+                Some(it) => (it.revision, Some([it.left_ms, it.ttl_ms].map(Duration::from_millis))),
+                None => (self.etcd.current().await?, Box::pin(self.native_ttl(id)).await?),
+            };
+        let [ttl, granted_ttl] = times.map_or([-1, 0], |times| times.map(seconds));
+        let mut keys: Vec<Bytes> = Vec::new();
+        if request.keys && times.is_some() {
+            for key in self.attached_keys(id).await?.iter().map(span::visible) {
+                self.authorize(Right::Read, &Span::single(&key))?;
+                self.reserved.add(size_of::<Bytes>() + key.len())?;
+                keys.push(key);
+            }
         }
-        let granted: Duration = kv_watch::ttl_of(&value);
-        let time = catalog::time(&self.leases().store).await?;
-        let [ttl, granted_ttl] =
-            [kv_watch::running_time_left(version, granted, at, &time), granted]
-                .map(|it| it.as_secs().cast_signed());
-        Ok(LeaseTimeToLiveResponse { ttl, granted_ttl, keys, ..unknown })
+        Ok(LeaseTimeToLiveResponse {
+            header: self.etcd.header(revision),
+            id,
+            ttl,
+            granted_ttl,
+            keys,
+        })
     }
 
-    /// `Lease.LeaseLeases`: the leases of this user.
-    pub async fn lease_leases(&self) -> Result<LeaseLeasesResponse> {
-        let (at, mut leases): (Timestamp, Vec<Lease>) =
-            (catalog::timestamp(&self.store).await?, Vec::new());
-        let mut rest =
-            Some(KeyRange::prefix(format!("{LEASES}{{{}-", self.user.0)).within(self.etcd.system));
-        while let Some(range) = rest {
-            let scan = Call::ScanAt { range: range.clone(), at, limit: PageLimit::MAX };
-            let page = answer::page(self.etcd.store.call(scan).await?);
-            self.reserved.add(page.rows.len() * size_of::<Lease>())?;
-            let ids = page.rows.iter().filter_map(|row| LeaseId::of(&row.key.bytes));
-            leases.extend(ids.map(|(id, _)| Lease { id: id.number.cast_signed() }));
-            rest = page.next.map(|start| KeyRange { start, ..range });
+    async fn attached_keys(&self, id: i64) -> Result<Vec<Bytes>> {
+        if self.etcd.is_legacy() {
+            return Box::pin(self.native_keys(id)).await;
         }
-        Ok(LeaseLeasesResponse { header: self.etcd.header(at), leases })
+        let query = |from: Bytes| Query::Attached(Some(id), from);
+        let attached: Vec<Attached> =
+            self.etcd.home.list(&self.etcd.store, Timestamp::MAX, query).await?;
+        Ok(attached.into_iter().map(|(key, _)| key).collect())
+    }
+
+    /// `Lease.LeaseLeases`.
+    pub async fn lease_leases(&self) -> Result<LeaseLeasesResponse> {
+        self.etcd.await_upgrade_check().await?;
+        let mut ids: BTreeSet<i64> = self.own_native_ids().await?;
+        if !self.etcd.is_legacy() {
+            let all: Vec<(i64, bool)> =
+                self.etcd.home.list(&self.etcd.store, Timestamp::MAX, Query::Leases).await?;
+            ids.extend(all.into_iter().map(|(id, _)| id));
+        }
+        self.reserved.add(ids.len() * size_of::<Lease>())?;
+        let leases: Vec<Lease> = ids.into_iter().map(|id| Lease { id }).collect();
+        Ok(LeaseLeasesResponse { header: self.etcd.current_header().await?, leases })
     }
 }

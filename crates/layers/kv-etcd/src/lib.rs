@@ -1,20 +1,22 @@
 //! The etcd v3 API, written against [`kv_task::Store`] so that kv-node and the simulator run the same code.
 //!
 //! All keys are in the keyspace `etcd` behind the tag `{e}`, and therefore on one shard. Like etcd's single Raft group,
-//! that lets a list or a watch proceed without waiting for other shards. [`kv_types::revision`] defines revisions and
-//! the stored values.
+//! that lets a list or a watch proceed without waiting for other shards. The shard runs the transactions, and keeps the
+//! history and the leases ([`kv_types::etcd`]). A port therefore holds no locks, and no state that a client depends on.
 //!
 //! - [`messages`], [`grpc`], [`json`] and [`status`]: the protocol.
 //! - [`session`]: the state of a port and of a request. [`memory`]: their budget. [`members`]: the ports of a cluster.
 //! - [`txn`]: the interpreter for all reads and writes, with [`validate`], [`plan`], [`range`] and [`span`].
-//! - [`watch`]: watch streams. [`hub`]: the reader that they share. [`events`]: reading the change feed.
+//! - [`watch`]: watch streams. [`hub`]: the reader that they share, with [`subscribers`], [`backlog`] and [`events`].
 //! - [`lease`], [`election`] and [`compaction`]. [`replica`]: reads without a quorum.
+//! - [`legacy`]: the way of release 0.4.0, for unfinished upgrades.
 //!
 //! # Invariants
 //!
 //! - The revision in the response to a write is the mod revision of its keys, and no other write has it.
 //! - The events of a revision are sent together, and no progress notification overtakes them.
 
+mod backlog;
 mod compaction;
 mod election;
 mod events;
@@ -22,6 +24,7 @@ pub mod grpc;
 mod hub;
 pub mod json;
 mod lease;
+mod legacy;
 pub mod members;
 mod memory;
 pub mod messages;
@@ -33,6 +36,7 @@ mod replica;
 mod session;
 mod span;
 mod status;
+mod subscribers;
 mod txn;
 mod validate;
 mod watch;
@@ -40,6 +44,7 @@ mod watch;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 pub use hub::Hub;
+pub use legacy::reap_linked_leases;
 pub use memory::{Memory, Reservation};
 pub use replica::Replica;
 pub use session::{Etcd, Permissions, Session};

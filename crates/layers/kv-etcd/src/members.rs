@@ -73,10 +73,10 @@ impl<S: Store + 'static> Etcd<S> {
         let db_size: i64 = catalog::keyspaces(&self.store)
             .await?
             .usage
-            .get(&self.keyspace)
+            .get(&self.home.keyspace)
             .map_or(0, |it| it.cast_signed());
         let leaders = answer::map(self.store.call(Call::Map).await?).leaders;
-        let leader = leaders.iter().find(|(shard, _)| *shard == self.shard);
+        let leader = leaders.iter().find(|(shard, _)| *shard == self.home.shard());
         let index: u64 = header.as_ref().map_or(0, |header| header.revision.cast_unsigned());
         Ok(StatusResponse {
             header,

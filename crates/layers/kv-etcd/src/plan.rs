@@ -1,23 +1,19 @@
-//! Decides which branches of a transaction run, and what they write.
+//! The branches of a transaction: its form for the shard, and the operations that run.
 //!
 //! As in etcd, all comparisons see the state before the transaction, including those of nested transactions.
 
-use std::cmp::Ordering;
-use std::collections::BTreeSet;
-
-use bytes::Bytes;
 use kv_task::Store;
-use kv_types::revision::{self, Header};
-use kv_types::txn::OPERATIONS_MAX;
+use kv_types::etcd::{self, Applied, Entry, Operand};
+use kv_types::revision::Header;
 
 use crate::messages::{
-    Compare, DeleteRangeRequest, KeyValue, PutRequest, RangeRequest, TxnRequest, compare_result,
-    compare_target,
+    Compare, DeleteRangeRequest, KeyValue, PutRequest, RangeRequest, RequestOp, TxnRequest,
+    compare_result, compare_target,
 };
 use crate::range::Source;
 use crate::session::Session;
-use crate::span::Span;
-use crate::status::{Code, Result, Status};
+use crate::span::{self, Span};
+use crate::status::{Result, Status};
 use crate::validate::Op;
 
 /// An operation that runs. A plan lists them in order, with each transaction before the operations of its branch.
@@ -28,16 +24,97 @@ pub(crate) enum Step<'a> {
     },
     Range(&'a RangeRequest),
     Put(&'a PutRequest),
-    /// With the keys that it removes.
-    Delete(&'a DeleteRangeRequest, Vec<Bytes>),
+    /// With the number of keys that it removes.
+    Delete(&'a DeleteRangeRequest, u64),
 }
 
 impl Step<'_> {
     pub(crate) fn writes(&self) -> bool {
-        match self {
-            Self::Txn { .. } | Self::Range(_) => false,
-            Self::Put(_) => true,
-            Self::Delete(_, keys) => !keys.is_empty(),
+        matches!(self, Self::Put(_) | Self::Delete(_, 1..))
+    }
+}
+
+/// Walks through the operations that run.
+struct Walk<'a> {
+    steps: Vec<Step<'a>>,
+    pending: Vec<Op<'a>>,
+}
+
+impl<'a> Walk<'a> {
+    fn new(txn: &'a TxnRequest) -> Self {
+        Self { steps: Vec::new(), pending: vec![Op::Txn(txn)] }
+    }
+
+    /// Goes on to the next transaction, whose branch the caller must [`enter`](Self::enter).
+    fn next_txn(&mut self) -> Option<&'a TxnRequest> {
+        loop {
+            self.steps.push(match self.pending.pop()? {
+                Op::Txn(txn) => return Some(txn),
+                Op::Range(range) => Step::Range(range),
+                Op::Put(put) => Step::Put(put),
+                Op::Delete(delete) => Step::Delete(delete, 0),
+            });
+        }
+    }
+
+    fn enter(&mut self, txn: &'a TxnRequest, succeeded: bool) {
+        let branch: &[RequestOp] = if succeeded { &txn.success } else { &txn.failure };
+        self.pending.extend(branch.iter().rev().flat_map(Op::of));
+        self.steps.push(Step::Txn { succeeded, length: branch.len() });
+    }
+}
+
+impl TxnRequest {
+    /// Appends its form for the shard. Validation has bounded the depth.
+    pub(crate) fn flatten(&self, steps: &mut Vec<etcd::Step>) {
+        let place: usize = steps.len();
+        // The lengths of the branches are not known yet.
+        steps.push(etcd::Step::Read(0));
+        let [success, failure] = [&self.success, &self.failure].map(|branch| {
+            let before: usize = steps.len();
+            branch.iter().flat_map(Op::of).for_each(|op| flatten(op, steps));
+            (steps.len() - before) as u32
+        });
+        steps[place] = etcd::Step::If {
+            compares: self.compare.iter().map(Compare::stored).collect(),
+            success,
+            failure,
+        };
+    }
+
+    /// The steps that the shard has run.
+    pub(crate) fn steps(&self, applied: &Applied) -> Vec<Step<'_>> {
+        let (mut walk, mut branches) = (Walk::new(self), applied.branches.iter());
+        while let Some(txn) = walk.next_txn() {
+            walk.enter(txn, branches.next() == Some(&true));
+        }
+        let mut deleted_counts = applied.deleted_counts.iter().copied();
+        for step in &mut walk.steps {
+            if let Step::Delete(_, count) = step {
+                *count = deleted_counts.next().unwrap_or(0);
+            }
+        }
+        walk.steps
+    }
+}
+
+fn flatten(op: Op<'_>, steps: &mut Vec<etcd::Step>) {
+    match op {
+        Op::Txn(txn) => txn.flatten(steps),
+        Op::Range(range) => {
+            steps.extend((range.revision != 0).then_some(etcd::Step::Read(range.revision)))
+        }
+        Op::Put(put) => steps.push(etcd::Step::Put(etcd::Put {
+            key: span::stored(&put.key),
+            value: (!put.ignore_value).then(|| put.value.clone()),
+            lease: (!put.ignore_lease).then_some(put.lease),
+            imported: None,
+        })),
+        Op::Delete(DeleteRangeRequest { key, range_end, prev_kv }) => {
+            steps.push(etcd::Step::Delete {
+                keys: Span::new(key, range_end).stored(),
+                returns_previous: *prev_kv,
+            });
         }
     }
 }
@@ -46,8 +123,7 @@ impl PutRequest {
     /// The key after this put. Its revisions are 0 where they are that of the put.
     pub(crate) fn applied_to(&self, previous: Option<&KeyValue>) -> Result<KeyValue> {
         let kept = || previous.ok_or(Status::KEY_NOT_FOUND);
-        let value: Bytes =
-            if self.ignore_value { kept()?.value.clone() } else { self.value.clone() };
+        let value = if self.ignore_value { kept()?.value.clone() } else { self.value.clone() };
         let lease: i64 = if self.ignore_lease { kept()?.lease } else { self.lease };
         let Header { create_revision, write_count, .. } =
             Header::next(previous.map(KeyValue::header), lease);
@@ -63,125 +139,67 @@ impl PutRequest {
 }
 
 impl Compare {
-    fn holds_for(&self, kv: &KeyValue) -> bool {
-        let order: Ordering = match self.target {
-            compare_target::VERSION => kv.version.cmp(&self.version),
-            compare_target::CREATE => kv.create_revision.cmp(&self.create_revision),
-            compare_target::MOD => kv.mod_revision.cmp(&self.mod_revision),
-            compare_target::VALUE => kv.value.cmp(&self.value),
-            _ => kv.lease.cmp(&self.lease),
+    fn stored(&self) -> etcd::Compare {
+        let operand: Operand = match self.target {
+            compare_target::VERSION => Operand::Version(self.version),
+            compare_target::CREATE => Operand::CreateRevision(self.create_revision),
+            compare_target::MOD => Operand::ModRevision(self.mod_revision),
+            compare_target::VALUE => Operand::Value(self.value.clone()),
+            _ => Operand::Lease(self.lease),
         };
-        match self.result {
-            compare_result::EQUAL => order.is_eq(),
-            compare_result::GREATER => order.is_gt(),
-            compare_result::LESS => order.is_lt(),
-            _ => order.is_ne(),
-        }
+        let accepts: [bool; 3] = match self.result {
+            compare_result::LESS => [true, false, false],
+            compare_result::EQUAL => [false, true, false],
+            compare_result::GREATER => [false, false, true],
+            _ => [true, false, true],
+        };
+        etcd::Compare { keys: Span::new(&self.key, &self.range_end).stored(), operand, accepts }
     }
 }
 
+/// Checks that the revisions which the steps name can be read.
+pub(crate) fn check_revisions(steps: &[Step<'_>], (current, compacted): (i64, i64)) -> Result {
+    steps.iter().try_for_each(|step| match step {
+        Step::Range(range) if range.revision > current => Err(Status::FUTURE),
+        Step::Range(range) if range.revision != 0 && range.revision < compacted => {
+            Err(Status::COMPACTED)
+        }
+        Step::Range(_) | Step::Txn { .. } | Step::Put(_) | Step::Delete(..) => Ok(()),
+    })
+}
+
 impl<S: Store + 'static> Session<S> {
-    /// The steps of a transaction, and the keys that it puts. *Nothing is changed.*
+    /// Evaluates the comparisons here rather than in the shard. Deletes get a count of 0.
     pub(crate) async fn plan<'a>(
         &self,
         source: Source,
         txn: &'a TxnRequest,
-    ) -> Result<(Vec<Step<'a>>, Vec<KeyValue>)> {
-        let (mut steps, mut puts, mut deleted): (Vec<Step<'a>>, Vec<KeyValue>, BTreeSet<Bytes>) =
-            Default::default();
-        let mut pending: Vec<Op<'a>> = vec![Op::Txn(txn)];
-        while let Some(op) = pending.pop() {
-            steps.push(match op {
-                Op::Txn(txn) => {
-                    let succeeded: bool = self.all_hold(source, &txn.compare).await?;
-                    let branch = if succeeded { &txn.success } else { &txn.failure };
-                    pending.extend(branch.iter().rev().flat_map(Op::of));
-                    Step::Txn { succeeded, length: branch.len() }
-                }
-                Op::Range(range) => Step::Range(range),
-                Op::Put(put) => {
-                    let kv: KeyValue =
-                        put.applied_to(self.get(source, &put.key).await?.as_ref())?;
-                    if kv.lease != 0 {
-                        self.read(source, self.lease_key(kv.lease))
-                            .await?
-                            .ok_or(Status::LEASE_NOT_FOUND)?;
-                    }
-                    self.reserved.add(kv.size())?;
-                    puts.push(kv);
-                    Step::Put(put)
-                }
-                Op::Delete(delete) => {
-                    Step::Delete(delete, self.keys_to_delete(source, delete, &mut deleted).await?)
-                }
-            });
+    ) -> Result<Vec<Step<'a>>> {
+        let mut walk = Walk::new(txn);
+        while let Some(txn) = walk.next_txn() {
+            walk.enter(txn, self.all_hold(source, &txn.compare).await?);
         }
-        for step in &steps {
-            if let Step::Range(range) = step
-                && range.revision != 0
-            {
-                self.check_revision(source, range).await?;
-            }
-        }
-        Ok((steps, puts))
+        Ok(walk.steps)
     }
 
-    async fn all_hold(&self, source: Source, compares: &[Compare]) -> Result<bool> {
-        for compare in compares {
+    async fn all_hold(&self, mut source: Source, compares: &[Compare]) -> Result<bool> {
+        for compare in compares.iter().map(Compare::stored) {
             let mut holds: Option<bool> = None;
-            let mut visit = |page: Vec<KeyValue>| {
-                holds = page.iter().map(|kv| compare.holds_for(kv)).chain(holds).min();
+            let mut visit = |page: Vec<Entry>| {
+                holds = page.iter().map(|entry| compare.holds_for(entry)).chain(holds).min();
                 Ok(())
             };
-            self.scan(source, &Span::new(&compare.key, &compare.range_end), usize::MAX, &mut visit)
-                .await?;
-            // A missing key has zeros for its numbers, but no value.
-            if !holds.unwrap_or_else(|| {
-                compare.target != compare_target::VALUE && compare.holds_for(&KeyValue::default())
-            }) {
+            self.scan(
+                &mut source,
+                compare.keys.clone(),
+                (usize::MAX, compare.detail()),
+                &mut visit,
+            )
+            .await?;
+            if !holds.unwrap_or_else(|| compare.holds_without_keys()) {
                 return Ok(false);
             }
         }
         Ok(true)
-    }
-
-    async fn keys_to_delete(
-        &self,
-        source: Source,
-        delete: &DeleteRangeRequest,
-        deleted: &mut BTreeSet<Bytes>,
-    ) -> Result<Vec<Bytes>> {
-        let mut keys: Vec<Bytes> = Vec::new();
-        let mut visit = |page: Vec<KeyValue>| {
-            for kv in page.into_iter().filter(|kv| deleted.insert(kv.key.clone())) {
-                // A response that is too large must fail before the commit.
-                self.reserved.add(if delete.prev_kv { kv.size() } else { kv.key.len() })?;
-                keys.push(kv.key);
-            }
-            if deleted.len() > OPERATIONS_MAX {
-                let text: String =
-                    format!("cannot delete over {OPERATIONS_MAX} keys at once; use smaller ranges");
-                return Err(Status::new(Code::EXHAUSTED, text));
-            }
-            Ok(())
-        };
-        self.scan(source, &Span::new(&delete.key, &delete.range_end), usize::MAX, &mut visit)
-            .await?;
-        Ok(keys)
-    }
-
-    async fn check_revision(&self, source: Source, range: &RangeRequest) -> Result {
-        if range.revision < self.etcd.compacted().await?.0 {
-            return Err(Status::COMPACTED);
-        }
-        match source {
-            Source::Snapshot(now) if range.revision > revision::of(now) => Err(Status::FUTURE),
-            Source::Snapshot(_) => Ok(()),
-            // The shard knows whether it has the revision. After the commit it would be too late to ask.
-            Source::Locked(_) => self
-                .get(Source::Snapshot(revision::timestamp(range.revision)), &range.key)
-                .await
-                .map(drop),
-        }
     }
 }

@@ -1,118 +1,162 @@
-//! Reading keys: at a snapshot or under locks, and with the options of a range request.
+//! Reading keys at a revision, with the options of a range request.
 
 use std::cmp::Ordering;
 use std::collections::{BTreeMap, VecDeque};
 
-use bytes::{Buf as _, Bytes};
-use kv_router::{Call, TxnHandle, TxnOp};
-use kv_task::{Store, answer, mismatch};
-use kv_types::id::Timestamp;
-use kv_types::op::{Found, Key, KeyRange, Page, PageLimit};
-use kv_types::read::Inspection;
-use kv_types::values::Output;
+use bytes::Bytes;
+use kv_router::TxnHandle;
+use kv_task::Store;
+use kv_types::etcd::{self, Detail, Entry, Freshness, Keys, Page, Query};
 
 use crate::locked;
 use crate::messages::{KeyValue, RangeRequest, RangeResponse, sort_order, sort_target};
-use crate::session::Session;
-use crate::span::Span;
-use crate::status::Result;
+use crate::session::{Etcd, Session};
+use crate::span::{self, Span};
+use crate::status::{Result, Status};
 
-/// The number of paged lists whose counts are remembered.
+/// The number of counts that are remembered.
 const COUNTS_MAX: usize = 128;
 
-/// The keys that remain in unfinished lists. Every page has an exact count, and counting again would be quadratic.
-pub(crate) type Counts = VecDeque<(Timestamp, Span, i64)>;
+/// The numbers of keys that remain in unfinished lists, by revision. Every page has an exact count, and counting again
+/// would be quadratic.
+pub(crate) type Counts = VecDeque<(i64, Keys, i64)>;
 
-/// The earlier writes of a transaction; none is a delete.
-pub(crate) type Overlay = BTreeMap<Bytes, Option<KeyValue>>;
+/// The earlier writes of a transaction. Its puts and deletes never overlap.
+#[derive(Default)]
+pub(crate) struct Overlay {
+    pub(crate) puts: BTreeMap<Bytes, KeyValue>,
+    pub(crate) deletes: Vec<Span>,
+}
 
-/// The way in which keys are read.
-#[derive(Clone, Copy)]
+impl Overlay {
+    fn hides(&self, key: &Bytes) -> bool {
+        self.puts.contains_key(key) || self.deletes.iter().any(|span| span.contains(key))
+    }
+}
+
+/// The state that is read.
+#[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Source {
-    Snapshot(Timestamp),
+    /// The first page turns this into its revision.
+    Current,
+    Revision(i64),
+    /// The newest state, under the locks of a [legacy](crate::legacy) transaction.
     Locked(TxnHandle),
 }
 
-impl<S: Store + 'static> Session<S> {
-    pub(crate) async fn read(&self, source: Source, key: Key) -> Result<Option<Found>> {
-        let call: Call = match source {
-            Source::Snapshot(at) => Call::GetAt { key, at },
-            Source::Locked(txn) => Call::Txn { txn, op: TxnOp::Get { key } },
-        };
-        Ok(answer::found(self.store.call(call).await?))
-    }
-
-    pub(crate) async fn get(&self, source: Source, key: &[u8]) -> Result<Option<KeyValue>> {
-        let key: Key = self.etcd.key(key);
-        Ok(self.read(source, key.clone()).await?.map(|found| KeyValue::of(&key.bytes, found)))
-    }
-
-    /// Visits the first `limit` keys of a span, a page at a time. Returns the range that is left.
-    pub(crate) async fn scan(
+impl<S: Store + 'static> Etcd<S> {
+    /// Reads the first keys of a range with the permissions of `store`.
+    async fn page(
         &self,
-        source: Source,
-        span: &Span,
-        mut limit: usize,
-        visit: &mut (dyn FnMut(Vec<KeyValue>) -> Result + Send),
-    ) -> Result<Option<KeyRange>> {
-        if span.is_single() {
-            return visit(Vec::from_iter(self.get(source, &span.key).await?)).map(|()| None);
+        store: &S,
+        source: &mut Source,
+        keys: Keys,
+        limit: usize,
+        detail: Detail,
+    ) -> Result<Page> {
+        let limit: u32 = u32::try_from(limit).unwrap_or(u32::MAX);
+        let in_history: Option<i64> = match *source {
+            Source::Current => (!self.is_legacy()).then_some(0),
+            Source::Revision(revision) => self.has_history_at(revision).then_some(revision),
+            Source::Locked(_) => None,
+        };
+        let page: Page = match in_history {
+            Some(revision) => {
+                let query = Query::Range { revision, limit, detail };
+                self.home
+                    .read(store, keys, Freshness::Linearizable, query)
+                    .await?
+                    .map_err(Status::of_failure)?
+            }
+            None => Box::pin(self.legacy_page(store, *source, keys, limit, detail)).await?,
+        };
+        if *source == Source::Current {
+            *source = Source::Revision(page.revision);
         }
-        let mut rest: Option<KeyRange> =
-            (!span.is_empty()).then(|| span.stored(self.etcd.keyspace));
-        while limit > 0
-            && let Some(range) = rest
-        {
-            let (end, rows): (Option<Key>, u32) =
-                (range.end.clone(), u32::try_from(limit).unwrap_or(u32::MAX));
-            let page_limit: PageLimit = PageLimit { rows, ..PageLimit::MAX }.clamped();
-            let call: Call = match source {
-                Source::Snapshot(at) => Call::ScanAt { range, at, limit: page_limit },
-                Source::Locked(txn) => {
-                    Call::Txn { txn, op: TxnOp::Scan { range, limit: page_limit } }
-                }
-            };
-            let Page { rows, next } = answer::page(self.store.call(call).await?);
-            limit = limit.saturating_sub(rows.len());
-            visit(rows.into_iter().map(|row| KeyValue::of(&row.key.bytes, row.found)).collect())?;
-            rest = next.map(|start| KeyRange { start, end }).filter(|range| !range.is_empty());
-        }
-        Ok(rest)
+        Ok(page)
     }
 
-    async fn count(&self, at: Timestamp, mut rest: Option<KeyRange>) -> Result<i64> {
+    /// Counts keys, with the help of an earlier count that includes them. Clients send each page of a list to another
+    /// port, so that one may begin several pages before.
+    async fn count(&self, source: &mut Source, keys: Keys) -> Result<i64> {
+        let includes = |(revision, known, _): &&(i64, Keys, i64)| {
+            *source == Source::Revision(*revision)
+                && known.start <= keys.start
+                && known.end == keys.end
+        };
+        let closest =
+            locked(&self.counts).iter().filter(includes).max_by_key(|it| &it.1.start).cloned();
+        let count: i64 = match closest {
+            Some((_, known, count)) => {
+                count - self.count_anew(source, known.start..keys.start.clone()).await?
+            }
+            None => self.count_anew(source, keys.clone()).await?,
+        };
+        if let Source::Revision(revision) = *source {
+            let mut counts = locked(&self.counts);
+            counts.truncate(COUNTS_MAX - 1);
+            // The copy lets go of the page that the key came in.
+            counts.push_front((revision, Bytes::copy_from_slice(&keys.start)..keys.end, count));
+        }
+        Ok(count)
+    }
+
+    async fn count_anew(&self, source: &mut Source, mut keys: Keys) -> Result<i64> {
         let mut total: i64 = 0;
-        while let Some(range) = rest.filter(|range| !range.is_empty()) {
-            let call =
-                Call::Inspect(self.etcd.shard, at, Inspection::StringCount(range.clone()).into());
-            let output: Output =
-                answer::done(self.store.call(call).await?).result.map_err(S::Error::from)?;
-            let Output::Values(values) = output else { mismatch() };
-            let [Some(count), next] = &values[..] else { mismatch() };
-            total += count.clone().get_i64();
-            rest = next
-                .clone()
-                .map(|bytes| KeyRange { start: Key { bytes, ..range.start }, end: range.end });
+        while !keys.is_empty() {
+            let page: Page =
+                self.page(&self.store, source, keys.clone(), usize::MAX, Detail::Count).await?;
+            total += page.count.cast_signed();
+            keys.start = page.next.unwrap_or_else(|| keys.end.clone());
         }
         Ok(total)
     }
+}
 
-    /// The response to a range request, without its header.
+impl<S: Store + 'static> Session<S> {
+    pub(crate) async fn get(&self, mut source: Source, key: &[u8]) -> Result<Option<KeyValue>> {
+        let keys: Keys = etcd::only(span::stored(key));
+        let mut page: Page =
+            self.etcd.page(&self.store, &mut source, keys, 1, Detail::Values).await?;
+        Ok(page.entries.pop().map(KeyValue::from))
+    }
+
+    /// Visits the first `limit` keys of a range, a page at a time. Returns the range that is left.
+    pub(crate) async fn scan(
+        &self,
+        source: &mut Source,
+        mut keys: Keys,
+        (mut limit, detail): (usize, Detail),
+        visit: &mut (dyn FnMut(Vec<Entry>) -> Result + Send),
+    ) -> Result<Keys> {
+        while limit > 0 && !keys.is_empty() {
+            let page: Page =
+                self.etcd.page(&self.store, source, keys.clone(), limit, detail).await?;
+            limit = limit.saturating_sub(page.entries.len());
+            visit(page.entries)?;
+            keys.start = page.next.unwrap_or_else(|| keys.end.clone());
+        }
+        Ok(keys)
+    }
+
+    /// The response to a range request, with the revision that was read in its header.
     pub(crate) async fn list(
         &self,
         request: &RangeRequest,
-        at: Timestamp,
+        mut source: Source,
         overlay: &Overlay,
     ) -> Result<RangeResponse> {
         let span = Span::new(&request.key, &request.range_end);
-        let written: Vec<_> =
-            overlay.range(span.key.clone()..).take_while(|(key, _)| span.contains(key)).collect();
-        let mut puts: VecDeque<KeyValue> =
-            written.iter().filter_map(|&(_, kv)| kv.clone()).collect();
+        let puts = overlay.puts.range(span.key.clone()..).take_while(|(key, _)| span.contains(key));
+        let mut puts: VecDeque<KeyValue> = puts.map(|(_, kv)| kv.clone()).collect();
         let (mut listing, reserved_before) = (Listing::new(request), self.reserved.bytes());
-        let needed: usize = if written.is_empty() { listing.needed } else { usize::MAX };
-        let mut visit = |page: Vec<KeyValue>| {
-            for kv in page.into_iter().filter(|kv| !overlay.contains_key(&kv.key)) {
+        let needed: usize =
+            if puts.is_empty() && overlay.deletes.is_empty() { listing.needed } else { usize::MAX };
+        let needs_values: bool = !request.count_only
+            && (!request.keys_only || request.sort_target == sort_target::VALUE);
+        let detail: Detail = if needs_values { Detail::Values } else { Detail::Keys };
+        let mut visit = |page: Vec<Entry>| {
+            for kv in page.into_iter().map(KeyValue::from).filter(|kv| !overlay.hides(&kv.key)) {
                 puts.drain(..puts.partition_point(|put| put.key < kv.key))
                     .for_each(|put| listing.push(put));
                 listing.push(kv);
@@ -121,36 +165,23 @@ impl<S: Store + 'static> Session<S> {
             self.reserved.set(reserved_before);
             self.reserved.add(listing.bytes)
         };
-        let rest: Option<KeyRange> =
-            self.scan(Source::Snapshot(at), &span, needed, &mut visit).await?;
+        let rest: Keys =
+            self.scan(&mut source, span.stored(), (needed, detail), &mut visit).await?;
         puts.into_iter().for_each(|put| listing.push(put));
         let mut response: RangeResponse = listing.finish();
-        if rest.is_some() {
-            let known = locked(&self.etcd.counts)
-                .iter()
-                .find(|it| it.0 == at && it.1 == span)
-                .map(|it| it.2);
-            response.count = match known {
-                Some(count) => count,
-                None => response.count + self.count(at, rest).await?,
-            };
-            if let Some(last) =
-                response.kvs.last().filter(|_| request.sort_target == sort_target::KEY)
-            {
-                let (next, mut counts) = (
-                    Span { key: [&last.key[..], &[0]].concat().into(), ..span },
-                    locked(&self.etcd.counts),
-                );
-                counts.truncate(COUNTS_MAX - 1);
-                counts.push_front((at, next, response.count - response.kvs.len() as i64));
-            }
+        if !rest.is_empty() {
+            response.count += Box::pin(self.etcd.count(&mut source, rest)).await?;
         }
+        response.header = match source {
+            Source::Revision(revision) => self.etcd.header(revision),
+            Source::Current | Source::Locked(_) => Box::pin(self.etcd.current_header()).await?,
+        };
         Ok(response)
     }
 }
 
 /// Filters, sorts and limits the keys of a range, which it gets in key order.
-pub(crate) struct Listing<'a> {
+struct Listing<'a> {
     request: &'a RangeRequest,
     limit: usize,
     /// The number of keys after which further ones only add to the count.
@@ -162,7 +193,7 @@ pub(crate) struct Listing<'a> {
 }
 
 impl<'a> Listing<'a> {
-    pub(crate) fn new(request: &'a RangeRequest) -> Self {
+    fn new(request: &'a RangeRequest) -> Self {
         let limit: usize =
             usize::try_from(request.limit).ok().filter(|it| *it > 0).unwrap_or(usize::MAX);
         let filters: [i64; 4] = [
@@ -182,7 +213,7 @@ impl<'a> Listing<'a> {
         Self { request, limit, needed, count: 0, kvs: Vec::new(), bytes: 0, more: false }
     }
 
-    pub(crate) fn push(&mut self, mut kv: KeyValue) {
+    fn push(&mut self, mut kv: KeyValue) {
         let request: &RangeRequest = self.request;
         let is_within =
             |revision: i64, min: i64, max: i64| revision >= min && (max == 0 || revision <= max);
@@ -225,7 +256,7 @@ impl<'a> Listing<'a> {
         }
     }
 
-    pub(crate) fn finish(mut self) -> RangeResponse {
+    fn finish(mut self) -> RangeResponse {
         self.trim();
         self.sort();
         if self.request.keys_only {

@@ -1,18 +1,20 @@
 //! Reads without a quorum: serializable ranges, the status and the member list.
 //!
-//! A [`Replica`] is a read-only [`Store`] that answers from what one node has applied. Its "current" timestamp is the
-//! newest one at which that node has all writes to the etcd keys. The usual code thus returns a consistent state, which
-//! may be old, with its true revision.
+//! A [`Replica`] is a read-only [`Store`] that answers from what one node has applied. Its "current" revision is the
+//! newest one up to which that node has all writes to the etcd keys. The usual code thus returns a consistent state,
+//! which may be old, with its true revision.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use kv_router::{Answer, Call, TxnHandle};
+use kv_task::etcd::Home;
 use kv_task::{Store, answer, mismatch};
+use kv_types::etcd::{self, Freshness};
 use kv_types::id::{Address, KeyspaceId, NodeId, ShardId, Timestamp};
 use kv_types::keyspace::{Catalog, Keyspaces};
 use kv_types::op::{Found, Key, KeyRange, Page, PageLimit};
-use kv_types::read::{Inspection, Lookups};
+use kv_types::read::Inspection;
 use kv_types::time::Instant;
 use kv_types::txn::Age;
 use kv_types::values::{Done, ErrorKind, Output, ValueError};
@@ -22,8 +24,7 @@ use kv_types::{codec, lease, planted, revision, ring};
 use crate::memory::Memory;
 use crate::messages::MemberListResponse;
 use crate::mutants::Mutant;
-use crate::session::Etcd;
-use crate::span::Span;
+use crate::session::{Etcd, NO_HISTORY};
 use crate::status::{Result, Status};
 use crate::validate::Limits;
 
@@ -34,6 +35,8 @@ pub struct Replica<S> {
     address: Address,
     catalog: Arc<Catalog>,
     view: Arc<MapView>,
+    /// Where the shard's history begins; none if this node cannot tell how the etcd keys are numbered.
+    history_from: Option<i64>,
 }
 
 type StoreResult<S, T> = std::result::Result<T, <S as Store>::Error>;
@@ -42,10 +45,7 @@ impl<S: Store + 'static> Replica<S> {
     /// The replicas of the node at `address`. `store` needs all permissions.
     pub async fn open(store: S, address: Address) -> Result<Self> {
         let view: MapView = answer::map(store.call(Call::MapOf(address.clone())).await?);
-        let is_here = |id: &NodeId| view.map.member(*id).is_some_and(|it| it.address == address);
-        let is_held = |shard: &ShardId| {
-            view.map.entry(*shard).is_some_and(|it| it.voters.iter().any(is_here))
-        };
+        let is_held = |shard: &ShardId| is_held_at(&view, *shard, &address);
         // Every shard has a copy of the catalog.
         let shard =
             (1..=view.map.shard_count()).map(ShardId).find(is_held).ok_or(Status::NO_LEADER)?;
@@ -55,7 +55,37 @@ impl<S: Store + 'static> Replica<S> {
             mismatch()
         };
         let catalog: Catalog = codec::decode(&encoded).or(Err(Status::NO_LEADER))?;
-        Ok(Self { store, address, catalog: catalog.into(), view: view.into() })
+        let mut replica =
+            Self { store, address, catalog: catalog.into(), view: view.into(), history_from: None };
+        replica.history_from = replica.find_history().await?;
+        Ok(replica)
+    }
+
+    async fn find_history(&self) -> Result<Option<i64>> {
+        let Ok([keyspace, system]) = self.keyspaces() else { return Ok(None) };
+        let is_held = |shard: ShardId| is_held_at(&self.view, shard, &self.address);
+        let home = Home { keyspace, shard_count: self.view.map.shard_count() };
+        if !is_held(home.shard()) {
+            return Ok(None);
+        } else if let Some(status) = home.status(self).await? {
+            let legacy: Option<i64> = (!status.is_counted).then_some(NO_HISTORY);
+            return Ok(if status.is_ready { Some(status.history_from) } else { legacy });
+        }
+        // This replica may just have missed the activation, and revisions from the clock would then be far too high.
+        let key = Key { keyspace: system, bytes: revision::compaction_key(keyspace) };
+        if !is_held(ring::shard_of(&key, home.shard_count)) {
+            return Ok(None);
+        }
+        Ok(self
+            .get(key, None)
+            .await?
+            .filter(|marker| !kv_task::etcd::is_counted(marker))
+            .map(|_| NO_HISTORY))
+    }
+
+    fn keyspaces(&self) -> Result<[KeyspaceId; 2]> {
+        let id = |name: &str| self.catalog.named(name).map(|it| it.id).or(Err(Status::NO_LEADER));
+        Ok([id(revision::KEYSPACE)?, id(lease::KEYSPACE)?])
     }
 
     /// The same replicas, read with the permissions of another store.
@@ -66,9 +96,10 @@ impl<S: Store + 'static> Replica<S> {
 
     /// The etcd keyspace. Unlike [`Etcd::open`], this cannot create it.
     pub fn etcd(&self, member_id: u64, memory: Memory, limits: Limits) -> Result<Arc<Etcd<Self>>> {
-        let id = |name: &str| self.catalog.named(name).map(|it| it.id).or(Err(Status::NO_LEADER));
-        let keyspaces: [KeyspaceId; 2] = [id(revision::KEYSPACE)?, id(lease::KEYSPACE)?];
-        Ok(Etcd::new(self.clone(), keyspaces, &self.view.map, member_id, memory, limits).into())
+        let mut etcd =
+            Etcd::new(self.clone(), self.keyspaces()?, &self.view.map, member_id, memory, limits);
+        etcd.history_from = self.history_from.ok_or(Status::NO_LEADER)?.into();
+        Ok(etcd.into())
     }
 
     /// `Cluster.MemberList`.
@@ -88,7 +119,7 @@ impl<S: Store + 'static> Replica<S> {
     }
 
     fn etcd_keys(&self) -> std::result::Result<KeyRange, ValueError> {
-        Ok(Span::ALL.stored(self.catalog.named(revision::KEYSPACE)?.id))
+        Ok(etcd::key_range(self.catalog.named(revision::KEYSPACE)?.id, &etcd::ALL))
     }
 
     async fn inspect(&self, at: Timestamp, inspection: Inspection) -> StoreResult<S, Answer> {
@@ -105,13 +136,7 @@ impl<S: Store + 'static> Replica<S> {
         Ok(done.moment.unwrap_or_default().at)
     }
 
-    async fn page(
-        &self,
-        range: KeyRange,
-        mut at: Timestamp,
-        limit: PageLimit,
-    ) -> StoreResult<S, Page> {
-        planted!(Mutant::ReplicaPagesDiffer, at = self.time(range.clone()).await?);
+    async fn page(&self, range: KeyRange, at: Timestamp, limit: PageLimit) -> StoreResult<S, Page> {
         let answer: Answer = self.inspect(at, Inspection::ReplicaPage(range, limit)).await?;
         let Answer::Page(page) = answer else {
             answer::done(answer).result?;
@@ -139,6 +164,11 @@ impl<S: Store + 'static> Replica<S> {
     }
 }
 
+fn is_held_at(MapView { map, .. }: &MapView, shard: ShardId, address: &Address) -> bool {
+    let is_there = |id: &NodeId| map.member(*id).is_some_and(|it| it.address == *address);
+    map.entry(shard).is_some_and(|it| it.voters.iter().any(is_there))
+}
+
 fn needs_quorum() -> ValueError {
     ErrorKind::Invalid.because("this request needs a quorum")
 }
@@ -152,11 +182,16 @@ impl<S: Store + 'static> Store for Replica<S> {
             Call::Timestamp => Answer::Timestamp(self.time(self.etcd_keys()?).await?),
             Call::Get { key } => Answer::Got(self.get(key, None).await?),
             Call::GetAt { key, at } => Answer::Got(self.get(key, Some(at)).await?),
-            // The caller then reads each key alone.
-            Call::GetMany(_) => Answer::Lookups(Lookups { at: Timestamp(0), results: Vec::new() }),
             Call::ScanAt { range, at, limit } => Answer::Page(self.page(range, at, limit).await?),
             Call::Inspect(_, at, inspection) => match *inspection {
                 Inspection::StringCount(range) => Answer::Done(self.count(range, at).await?.into()),
+                Inspection::Etcd(mut read) => {
+                    read.freshness = Freshness::Local;
+                    if let etcd::Query::Range { revision, .. } = &mut read.query {
+                        planted!(Mutant::ReplicaPagesDiffer, *revision = 0);
+                    }
+                    self.inspect(at, Inspection::Etcd(read)).await?
+                }
                 _ => return Err(needs_quorum().into()),
             },
             Call::Keyspaces => Answer::Keyspaces(Keyspaces {

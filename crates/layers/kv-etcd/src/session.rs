@@ -1,31 +1,36 @@
 //! The state that all requests of a port share, and that of one request.
 
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
 use kv_router::Call;
+use kv_task::etcd::{self, Home};
 use kv_task::{Store, answer, catalog};
 use kv_types::access::{Right, UserId};
 use kv_types::cluster::ClusterMap;
+use kv_types::etcd::{Applied, Failure, Op, key_range};
 use kv_types::feed::Feed;
-use kv_types::id::{KeyspaceId, ShardId, Timestamp};
-use kv_types::keyspace::{Keyspace, KeyspaceChange, Setting};
+use kv_types::id::KeyspaceId;
+use kv_types::keyspace::{Catalog, Keyspace, KeyspaceChange, Setting};
 use kv_types::level::FormatLevel;
-use kv_types::op::{Key, KeyRange, PageLimit};
+use kv_types::op::{Key, KeyRange};
 use kv_types::revision::{self, KEYSPACE};
-use kv_types::ring;
+use kv_types::time::Instant;
 use kv_watch::Leases;
 
 use crate::memory::{Memory, Reservation};
 use crate::messages::ResponseHeader;
 use crate::range::Counts;
-use crate::span::{self, Span};
+use crate::span::Span;
 use crate::status::{Code, Result, Status};
 use crate::validate::Limits;
 
 /// The Raft term that we report. It is constant because Patroni avoids a node whose term is lower than another's.
 pub(crate) const TERM: u64 = 1;
+
+/// Where the shard's history begins for a port that is still on the [legacy](crate::legacy) path.
+pub(crate) const NO_HISTORY: i64 = i64::MAX;
 
 /// Checks a user's current permissions on stored keys.
 ///
@@ -37,10 +42,12 @@ pub type Permissions = Arc<dyn Fn(Right, &KeyRange) -> Result + Send + Sync>;
 pub struct Etcd<S> {
     /// A store with all permissions.
     pub(crate) store: S,
-    pub(crate) keyspace: KeyspaceId,
+    pub(crate) home: Home,
     pub(crate) system: KeyspaceId,
-    pub(crate) shard: ShardId,
-    pub(crate) shard_count: u32,
+    /// The revision from which on the shard has the history.
+    pub(crate) history_from: AtomicI64,
+    /// When the port has last asked for that.
+    pub(crate) upgrade_checked_at: Mutex<Instant>,
     pub(crate) memory: Memory,
     pub(crate) limits: Limits,
     pub(crate) counts: Mutex<Counts>,
@@ -60,7 +67,7 @@ pub struct Session<S> {
 }
 
 impl<S: Store + 'static> Etcd<S> {
-    /// Finds the keyspace and its change feed, and creates them if necessary. `store` needs all permissions.
+    /// Finds the keyspace, and creates it if necessary. `store` needs all permissions.
     pub async fn open(store: S, member_id: u64, memory: Memory) -> Result<Arc<Self>> {
         Self::open_with(store, member_id, memory, Limits::default()).await
     }
@@ -75,19 +82,15 @@ impl<S: Store + 'static> Etcd<S> {
         check_level(&store).await?;
         let system: KeyspaceId = Leases::open(store.clone()).await?.system;
         let keyspace: KeyspaceId = open_keyspace(&store, system).await?;
-        let feed: Option<Feed> = catalog::schema(&store).await?.schema.feed(keyspace);
-        // Continuous backup may have been first with a feed that has only keys.
-        if !feed.is_some_and(|feed| feed.has_values) {
-            kv_watch::set_feed(&store, keyspace, Some(Feed::default())).await?;
-        }
         let map: ClusterMap = answer::map(store.call(Call::Map).await?).map;
         let started: i64 = revision::of(catalog::timestamp(&store).await?);
         let mut etcd = Self::new(store, [keyspace, system], &map, member_id, memory, limits);
         // Like etcd's, lease ids consist of the member, the time at which it has started, and a counter.
         etcd.last_lease_id = AtomicU64::new(member_id << 53 | started.cast_unsigned());
-        // A write that reached the shard before the feed would be missing from watches.
-        etcd.await_feed().await?;
-        etcd.compacted().await?;
+        etcd.follow_upgrade().await?;
+        if etcd.is_legacy() {
+            etcd.open_legacy().await?;
+        }
         Ok(Arc::new(etcd))
     }
 
@@ -101,11 +104,11 @@ impl<S: Store + 'static> Etcd<S> {
     ) -> Self {
         let (cluster_id, shard_count): (u64, u32) = (map.cluster.0 as u64, map.shard_count());
         Self {
+            upgrade_checked_at: Mutex::new(store.now()),
             store,
-            keyspace,
+            home: Home { keyspace, shard_count },
             system,
-            shard: ring::shard_of(&span::stored(keyspace, b""), shard_count),
-            shard_count,
+            history_from: AtomicI64::new(NO_HISTORY),
             memory,
             limits,
             counts: Mutex::default(),
@@ -114,7 +117,7 @@ impl<S: Store + 'static> Etcd<S> {
         }
     }
 
-    /// Begins a request. `store` acts as `user`, who owns the leases that it names.
+    /// Begins a request. `store` acts as `user`, who owns the leases that it grants.
     pub fn session(
         self: &Arc<Self>,
         store: S,
@@ -134,21 +137,58 @@ impl<S: Store + 'static> Etcd<S> {
         self.last_lease_id.fetch_add(1, Ordering::Relaxed).cast_signed() & i64::MAX
     }
 
-    pub(crate) fn key(&self, key: &[u8]) -> Key {
-        span::stored(self.keyspace, key)
-    }
-
     pub(crate) fn system_key(&self, bytes: Bytes) -> Key {
         Key { keyspace: self.system, bytes }
     }
 
-    pub(crate) fn header(&self, at: Timestamp) -> Option<ResponseHeader> {
-        Some(ResponseHeader { revision: revision::of(at), ..self.header })
+    pub(crate) fn header(&self, revision: i64) -> Option<ResponseHeader> {
+        Some(ResponseHeader { revision, ..self.header })
+    }
+
+    /// Returns whether the shard has the state at a revision, and the events after it.
+    pub(crate) fn has_history_at(&self, revision: i64) -> bool {
+        !self.is_legacy() && revision >= self.history_from.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn is_legacy(&self) -> bool {
+        self.history_from.load(Ordering::Relaxed) == NO_HISTORY
+    }
+
+    /// The current revision, and the oldest one that may be read.
+    pub(crate) async fn revisions(&self) -> Result<(i64, i64)> {
+        if self.is_legacy() {
+            return Ok((self.clock_revision().await?, self.legacy_compacted().await?.0));
+        }
+        let status =
+            self.home.status(&self.store).await?.filter(|it| it.is_ready).ok_or(Status::RESET)?;
+        Ok((status.revision, status.compacted))
+    }
+
+    pub(crate) async fn current(&self) -> Result<i64> {
+        if self.is_legacy() { self.clock_revision().await } else { Ok(self.revisions().await?.0) }
     }
 
     /// A response header with the current revision.
     pub async fn current_header(&self) -> Result<Option<ResponseHeader>> {
-        Ok(self.header(catalog::timestamp(&self.store).await?))
+        Ok(self.header(self.current().await?))
+    }
+
+    /// Returns whether revisions count writes. Otherwise they follow the clock.
+    pub fn counts_writes(&self) -> bool {
+        self.has_history_at(0)
+    }
+
+    /// Makes revisions continue from at least this one, unless they follow the clock. Earlier ones count as compacted.
+    pub async fn raise_revision(&self, revision: i64) -> Result {
+        if self.is_legacy() {
+            return Ok(());
+        }
+        let current: i64 = self.current().await?;
+        if current < revision {
+            // All mod revisions change, so even a watch that waits for the next revision must be cancelled.
+            self.home.activate(&self.store, self.system, revision.max(current + 2)).await?;
+        }
+        Ok(())
     }
 }
 
@@ -162,17 +202,15 @@ pub(crate) async fn check_level<S: Store>(store: &S) -> Result {
 }
 
 async fn open_keyspace<S: Store>(store: &S, system: KeyspaceId) -> Result<KeyspaceId> {
-    let range: KeyRange =
-        KeyRange::prefix(format!("{}compacted/", revision::STATE_PREFIX)).within(system);
-    let scan = Call::ScanAt { range, at: catalog::timestamp(store).await?, limit: PageLimit::MAX };
-    let was_used: bool = !answer::page(store.call(scan).await?).rows.is_empty();
+    let was_used: bool = !etcd::markers(store, system).await?.is_empty();
     let mut failure: Option<Status> = None;
     loop {
-        let found: Option<Keyspace> =
-            catalog::keyspaces(store).await?.catalog.named(KEYSPACE).ok().cloned();
-        // Events need previous values, so old versions stay as long as the feed.
+        let catalog: Catalog = catalog::keyspaces(store).await?.catalog;
+        let found: Option<&Keyspace> = catalog.named(KEYSPACE).ok();
+        // This is the least age of history that is compacted automatically, and the time for an undrop.
         let settings: Vec<Setting> = vec![Setting::RetentionMs(Some(Feed::default().retention_ms))];
         let change: KeyspaceChange = match found {
+            Some(keyspace) if catalog.is_restoring(keyspace.id) => return Err(Status::RESTORING),
             Some(keyspace) if keyspace.setting(Setting::RetentionMs).is_some() => {
                 return Ok(keyspace.id);
             }
@@ -200,6 +238,11 @@ impl<S: Store + 'static> Session<S> {
     }
 
     pub(crate) fn authorize(&self, right: Right, span: &Span) -> Result {
-        (self.permissions)(right, &span.stored(self.etcd.keyspace))
+        (self.permissions)(right, &key_range(self.etcd.home.keyspace, &span.stored()))
+    }
+
+    /// Has the shard run an operation.
+    pub(crate) async fn submit(&self, op: Op) -> Result<std::result::Result<Applied, Failure>> {
+        Ok(self.etcd.home.write(&self.store, self.user, op).await?)
     }
 }

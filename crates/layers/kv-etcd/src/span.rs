@@ -1,15 +1,10 @@
 //! etcd's keys and key ranges, and how they are stored.
 
 use bytes::Bytes;
-use kv_types::id::KeyspaceId;
-use kv_types::op::{Found, Key, KeyRange, Value};
-use kv_types::revision::{self, Header};
+use kv_types::etcd::{self, Entry, Keys, Metadata, TAG};
+use kv_types::revision::Header;
 
 use crate::messages::KeyValue;
-
-/// The prefix of all stored keys, and the first key after them.
-pub(crate) const TAG: &[u8] = b"{e}";
-const AFTER_TAG: &[u8] = b"{e~";
 
 /// A key or a range, as requests name it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -46,32 +41,46 @@ impl Span {
         }
     }
 
-    pub(crate) fn stored(&self, keyspace: KeyspaceId) -> KeyRange {
-        let end: Vec<u8> = match self.end[..] {
-            [] => [TAG, &self.key, &[0]].concat(),
-            [0] => AFTER_TAG.into(),
-            _ => [TAG, &self.end].concat(),
-        };
-        KeyRange {
-            start: stored(keyspace, &self.key),
-            end: Some(Key { keyspace, bytes: end.into() }),
+    pub(crate) fn stored(&self) -> Keys {
+        match self.end[..] {
+            [] => etcd::only(stored(&self.key)),
+            [0] => stored(&self.key)..etcd::ALL.end,
+            _ => stored(&self.key)..stored(&self.end),
+        }
+    }
+
+    /// A prefix of all its keys, and usually the longest one.
+    pub(crate) fn prefix(&self) -> Bytes {
+        match self.end[..] {
+            [] => self.key.clone(),
+            [0] => Bytes::new(),
+            _ => self.key.slice(..common_length(&self.key, &self.end)),
         }
     }
 }
 
-pub(crate) fn stored(keyspace: KeyspaceId, key: &[u8]) -> Key {
-    Key { keyspace, bytes: [TAG, key].concat().into() }
+/// The length of the longest prefix of both.
+pub(crate) fn common_length(one: &[u8], other: &[u8]) -> usize {
+    one.iter().zip(other).take_while(|(one, other)| one == other).count()
+}
+
+pub(crate) fn stored(key: &[u8]) -> Bytes {
+    [TAG, key].concat().into()
+}
+
+/// The key that clients see of a stored one.
+pub(crate) fn visible(stored: &Bytes) -> Bytes {
+    stored.slice(TAG.len()..)
+}
+
+impl From<Entry> for KeyValue {
+    fn from(Entry { key, metadata, value }: Entry) -> Self {
+        let Metadata { create_revision, mod_revision, version, lease, .. } = metadata;
+        Self { key: visible(&key), create_revision, mod_revision, version, value, lease }
+    }
 }
 
 impl KeyValue {
-    /// Decodes a stored key.
-    pub(crate) fn of(key: &Bytes, Found { version, value: Value::String(bytes) }: Found) -> Self {
-        let (Header { create_revision, write_count, lease }, value) =
-            Header::decode(version, bytes);
-        let (key, mod_revision): (Bytes, i64) = (key.slice(TAG.len()..), revision::of(version));
-        Self { key, create_revision, mod_revision, version: write_count, value, lease }
-    }
-
     pub(crate) fn header(&self) -> Header {
         Header {
             create_revision: self.create_revision,

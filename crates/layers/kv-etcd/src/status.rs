@@ -7,6 +7,7 @@ use std::fmt;
 
 use kv_router::CallError;
 use kv_task::StoreError;
+use kv_types::etcd::{DELETED_KEY_BYTES_MAX, DELETED_KEYS_MAX, Failure};
 use kv_types::values::ErrorKind;
 use kv_types::wire::Refusal;
 
@@ -79,8 +80,9 @@ impl Status {
         // etcd has none of these.
         NO_QUORUM: UNAVAILABLE "this node cannot reach a quorum; retry, or use another node",
         ABORTED: UNAVAILABLE "the request conflicted with other transactions and changed nothing; retry it",
-        RESET: UNAVAILABLE "the keyspace 'etcd' or its change feed was removed; retry the request",
+        RESET: UNAVAILABLE "the keyspace 'etcd' was removed or changed; retry the request",
         DROPPED: UNAVAILABLE "the keyspace 'etcd' was dropped; run 'kv keyspace undrop' or 'kv keyspace create'",
+        RESTORING: UNAVAILABLE "the keyspace 'etcd' is being restored, or belongs to a standby; see 'kv restore'",
         OVER_BUDGET: EXHAUSTED "the response is too large for this node; read in pages with a limit, or raise --memory",
     }
 
@@ -117,6 +119,36 @@ impl Status {
                 _ => other(Code::PRECONDITION),
             },
             _ => other(Code::UNAVAILABLE),
+        }
+    }
+
+    /// The status of a request that the shard has run without effect.
+    pub(crate) fn of_failure(failure: Failure) -> Self {
+        let keys =
+            || format!("{DELETED_KEYS_MAX} keys or {} MiB of keys", DELETED_KEY_BYTES_MAX >> 20);
+        match failure {
+            Failure::Inactive => Self::RESET,
+            Failure::Invalid => Self::new(Code::INVALID, "the request is malformed"),
+            Failure::DuplicateKey => Self::DUPLICATE_KEY,
+            Failure::NoKey => Self::KEY_NOT_FOUND,
+            Failure::Compacted => Self::COMPACTED,
+            Failure::Future => Self::FUTURE,
+            Failure::PreviousTooLarge => Self::OVER_BUDGET,
+            Failure::NoLease(_) | Failure::Linked => Self::LEASE_NOT_FOUND,
+            Failure::Denied(_) => Self::DENIED,
+            Failure::LeaseExists => Self::LEASE_EXISTS,
+            Failure::LeaseFull => Self::new(
+                Code::EXHAUSTED,
+                format!("a lease can hold at most {}; use another lease", keys()),
+            ),
+            Failure::TooMuchWork => Self::new(
+                Code::EXHAUSTED,
+                format!(
+                    "a request can delete at most {}, read 512 MiB and write 32 MiB; nothing was changed, so use \
+                     smaller ranges",
+                    keys()
+                ),
+            ),
         }
     }
 

@@ -2,16 +2,15 @@
 
 use bytes::Bytes;
 use kv_types::access::Right;
+use kv_types::etcd::{DELETED_KEYS_MAX, TAG};
 use kv_types::op::KEY_BYTES_MAX;
-use kv_watch::{LEASE_KEYS_MAX, LEASED_KEY_BYTES_MAX};
 use prost::Message as _;
 
-use crate::lease::TTL_MAX;
 use crate::messages::{
     DeleteRangeRequest, Empty, KeyValue, PutRequest, RangeRequest, RequestOp, TxnRequest,
     compare_result, compare_target, sort_order, sort_target,
 };
-use crate::span::{Span, TAG};
+use crate::span::Span;
 use crate::status::{Code, Result, Status};
 
 /// The largest request by default.
@@ -152,20 +151,12 @@ pub(crate) fn checked_span(key: &Bytes, end: &Bytes) -> Result<Span> {
 
 /// Checks that a key of another server fits. Its lease, if it has one, has so many keys and this TTL.
 pub fn check_import(kv: &KeyValue, key_count: usize, ttl: Option<i64>) -> Result {
-    let (id, bytes_max): (i64, usize) = (kv.lease, LEASED_KEY_BYTES_MAX - TAG.len());
-    let text: String = match ttl {
-        Some(ttl) if ttl > TTL_MAX => {
-            format!("its lease {id:016x} has a TTL of more than {TTL_MAX} s")
-        }
-        Some(_) if key_count > LEASE_KEYS_MAX => {
-            format!("its lease {id:016x} has more than {LEASE_KEYS_MAX} keys")
-        }
-        Some(_) if kv.key.len() > bytes_max => {
-            format!("a key with a lease can have at most {bytes_max} bytes")
-        }
-        Some(_) | None => return checked_span(&kv.key, &Bytes::new()).map(drop),
-    };
-    Err(Status::new(Code::INVALID, text))
+    if ttl.is_some() && key_count > DELETED_KEYS_MAX {
+        let text: String =
+            format!("its lease {:016x} has more than {DELETED_KEYS_MAX} keys", kv.lease);
+        return Err(Status::new(Code::INVALID, text));
+    }
+    checked_span(&kv.key, &Bytes::new()).map(drop)
 }
 
 /// Adds to `uses`, and returns whether a key that is put could be written twice.

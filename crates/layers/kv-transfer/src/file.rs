@@ -86,6 +86,14 @@ pub(crate) enum SchemaItem {
 }
 
 impl SchemaItem {
+    /// A counted etcd revision that is at least that of the backup's moment. It has the form of a feed of no saved
+    /// keyspace, which earlier releases ignore. A new kind of item would stop their restores and standbys.
+    pub(crate) fn etcd_revision(revision: i64) -> Self {
+        let mut feed = Feed::default();
+        feed.retention_ms = revision.cast_unsigned();
+        Self::Feed(KeyspaceId::ETCD_HISTORY, feed)
+    }
+
     /// The first version of the file format that can hold this item.
     fn version(&self) -> u32 {
         match self {
@@ -136,6 +144,19 @@ impl Header {
 
     pub(crate) fn system(&self) -> Option<KeyspaceId> {
         self.keyspaces.iter().find(|it| it.name == kv_types::lease::KEYSPACE).map(|it| it.id)
+    }
+
+    pub(crate) fn etcd(&self) -> Option<KeyspaceId> {
+        self.keyspaces.iter().find(|it| it.name == revision::KEYSPACE).map(|it| it.id)
+    }
+
+    /// An etcd revision that is at least that of its moment. No revision is ahead of the clock.
+    pub(crate) fn etcd_revision(&self) -> i64 {
+        let counted = |item: &SchemaItem| {
+            let SchemaItem::Feed(KeyspaceId::ETCD_HISTORY, feed) = item else { return None };
+            Some(feed.retention_ms.cast_signed())
+        };
+        self.schema.iter().find_map(counted).unwrap_or_else(|| revision::of(self.at))
     }
 
     /// Prepares a record for a restore. An etcd key that was written once takes its create revision from its version,

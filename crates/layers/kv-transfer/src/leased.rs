@@ -12,6 +12,7 @@ use kv_types::values::{ErrorKind, Head, KeyOp, Op};
 
 use crate::cluster::Cluster;
 use crate::continuous::PROGRESS_PREFIX;
+use crate::etcd::leased_etcd_keys;
 
 /// The marked keys that are read at a time.
 const READS_MAX: usize = 64;
@@ -80,10 +81,11 @@ pub(crate) struct Omitted {
 impl Omitted {
     pub(crate) async fn at<S: Handle>(
         cluster: &Cluster<S>,
-        system: Option<KeyspaceId>,
+        [system, etcd]: [Option<KeyspaceId>; 2],
         at: Timestamp,
     ) -> Result<Self, S::Error> {
         let mut leased: BTreeMap<Key, Timestamp> = leased_keys(cluster, system, at).await?;
+        leased.extend(leased_etcd_keys(cluster, etcd, at).await?);
         planted!(BackupKeepsLeasedKeys, leased.clear());
         Ok(Self { system, leased })
     }

@@ -23,6 +23,7 @@ mod chain;
 mod clocks;
 mod cluster;
 mod continuous;
+mod etcd;
 mod file;
 pub mod groups;
 mod kinds;
@@ -51,6 +52,7 @@ pub use cluster::{Cluster, Sizes};
 pub use continuous::{
     Archive, ChangeFile, Replay, RestorePoint, Selection, abandon, standby_position,
 };
+pub use etcd::leased_etcd_keys;
 pub use file::{EXTENSION, Files, Flaw, Header, Space, Storage, Upload};
 pub use kinds::Kinds;
 pub use leased::leased_keys;

@@ -17,4 +17,6 @@ kv_types::declare_mutants! {
     PatchOnLaterBase = "patch-on-later-base",
     /// A resumed restore applies the patches of its last file again.
     PatchRepeated = "patch-repeated",
+    /// After a restore, etcd revisions continue from those of the backup, although the source has used later ones.
+    EtcdMarginMissing = "etcd-margin-missing",
 }

@@ -123,7 +123,11 @@ pub(crate) async fn describe<S: Handle>(
         schema.push(SchemaItem::Access(Access::clone(&view.access).into()));
         schema.extend(view.access.extras().cloned().map(SchemaItem::AccessExtras));
     }
-    Ok(Header { cluster: id, at, base: None, keyspaces, schema })
+    let mut header = Header { cluster: id, at, base: None, keyspaces, schema };
+    let revision: Option<i64> =
+        crate::etcd::counted_revision(&cluster.store, header.etcd()).await?;
+    header.schema.extend(revision.map(SchemaItem::etcd_revision));
+    Ok(header)
 }
 
 /// A timestamp with the keyspaces of that moment.
@@ -179,7 +183,7 @@ impl<S: Handle> Attempt<'_, S> {
         let Self { header, cluster, base } = self;
         let writer = Writer::new(out, &header, cluster.sizes.block_bytes).map_err(Error::Output)?;
         let (mut saver, at) = (Saver::new(writer, base)?, header.at);
-        let omitted: Omitted = Omitted::at(cluster, header.system(), at).await?;
+        let omitted: Omitted = Omitted::at(cluster, [header.system(), header.etcd()], at).await?;
         for space in &header.keyspaces {
             let mut rest: Option<KeyRange> = Some(KeyRange::from(..).within(space.id));
             while let Some(rows) = cluster.list(&mut rest, at, cluster.sizes.page_keys).await? {

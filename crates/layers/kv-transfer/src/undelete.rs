@@ -17,6 +17,7 @@ use kv_task::catalog::{self, Hold};
 use kv_task::{Attempts, Handle, StoreError as _, Transaction, answer, transact};
 use kv_types::id::{KeyspaceId, Timestamp};
 use kv_types::op::{Key, KeyRange, Row};
+use kv_types::revision;
 use kv_types::values::{ErrorKind, Head, KeyOp, Op};
 use kv_types::{codec, lease, op, planted};
 use xxhash_rust::xxh3::xxh3_64;
@@ -76,14 +77,14 @@ impl<'a, S: Handle> Undelete<'a, S> {
                 .because("an eventual keyspace keeps no old versions; restore a backup instead")
                 .into());
         }
-        let system = catalog::keyspaces(&cluster.store)
-            .await?
-            .catalog
-            .named(lease::KEYSPACE)
-            .ok()
-            .map(|it| it.id);
-        let (now, omitted) =
-            (catalog::timestamp(&cluster.store).await?, Omitted::at(cluster, system, at).await?);
+        let catalog = catalog::keyspaces(&cluster.store).await?.catalog;
+        let [system, etcd] = [lease::KEYSPACE, revision::KEYSPACE]
+            .map(|name| catalog.named(name).ok().map(|it| it.id));
+        let etcd = etcd.filter(|id| *id == range.start.keyspace);
+        let (now, omitted) = (
+            catalog::timestamp(&cluster.store).await?,
+            Omitted::at(cluster, [system, etcd], at).await?,
+        );
         let mut rest: Option<KeyRange> =
             system.map(|id| KeyRange::prefix(marker_prefix()).within(id));
         let mut incomplete: BTreeSet<Timestamp> = BTreeSet::new();

@@ -1,11 +1,12 @@
 //! Blocking reads and publications of Redis' clients, in the memory of leaders ([`meeting`](crate::meeting) has the
 //! protocol): the wait queues of keys at the leaders of their shards, and the [`broker`] at the meta leader. The
-//! questions of watches wait here too, in [`feeds`].
+//! questions of watches wait here too, in [`feeds`] and [`revisions`].
 //!
 //! **May touch:** the wait queues; reads of the store, for feeds. No log.
 
 pub(super) mod broker;
 pub(super) mod feeds;
+pub(super) mod revisions;
 
 use alloc::boxed::Box;
 use alloc::vec::Vec;
@@ -24,6 +25,7 @@ use crate::time::Instant;
 use crate::wire::{ClientReply, Refusal};
 use broker::Broker;
 use feeds::Feeds;
+use revisions::Revisions;
 
 /// The time between two looks at all that waits.
 const TICK: Duration = Duration::from_millis(200);
@@ -37,6 +39,7 @@ const GRACE: Duration = Duration::from_secs(2);
 pub(super) struct Blocking {
     broker: Broker,
     pub(super) feeds: Feeds,
+    pub(super) revisions: Revisions,
     /// None while no request is held.
     pub(super) tick_at: Option<Instant>,
 }
@@ -96,12 +99,7 @@ impl Blocking {
         core.check_range(shard, epoch, &question.range)?;
         check_size("key", question.from.key.len(), KEY_BYTES_MAX)?;
         question.range = question.range.closed();
-        // A new leader may not have applied the schema, and would say that there is no feed.
-        match core.replicas.get(&shard).filter(|replica| replica.is_leader()) {
-            Some(replica) if replica.knows_its_past() => core.check_states(shard)?,
-            Some(_) => return Err(Refusal::Overloaded),
-            None => return Err(core.refusal(shard)),
-        }
+        check_leader(core, shard)?;
         if let Some(until) = question.until.filter(|_| !planted!(MarkNotAwaited)) {
             return core.start_issued_read(shard, handle, Query::Changes(question), until);
         }
@@ -110,10 +108,25 @@ impl Blocking {
         Ok(())
     }
 
+    /// Takes a read of the etcd API that waits for a revision after `seen`.
+    pub(super) fn await_revision(
+        &mut self,
+        core: &mut Core,
+        (shard, handle): (ShardId, RequestHandle),
+        seen: i64,
+        query: Query,
+    ) -> Result<(), Refusal> {
+        check_leader(core, shard)?;
+        self.tick_at.get_or_insert(core.now + TICK);
+        self.revisions.begin(core, (shard, handle), seen, query);
+        Ok(())
+    }
+
     /// Ends the meetings of a shard that this node does not lead any longer.
     pub(super) fn refuse_waiting(&mut self, core: &mut Core, shard: ShardId) {
         let mut handles: Vec<RequestHandle> = core.wait_queues.close(shard);
         handles.extend(self.feeds.close(shard));
+        handles.extend(self.revisions.close(shard));
         if shard == ShardId::META {
             handles.extend(self.broker.close());
         }
@@ -136,10 +149,22 @@ impl Blocking {
         core.wait_queues.tick(core.now, &mut answers);
         self.broker.tick(core.now, &mut answers);
         self.feeds.tick(core);
-        let is_idle: bool =
-            core.wait_queues.is_empty() && self.broker.is_empty() && self.feeds.count() == 0;
+        self.revisions.tick(core);
+        let is_idle: bool = core.wait_queues.is_empty()
+            && self.broker.is_empty()
+            && self.feeds.count() == 0
+            && self.revisions.is_empty();
         self.tick_at = (!is_idle).then_some(core.now + TICK);
         core.answer_held(answers);
+    }
+}
+
+/// A new leader may not have applied the schema or the activation, and would say that there is no feed or history.
+fn check_leader(core: &Core, shard: ShardId) -> Result<(), Refusal> {
+    match core.replicas.get(&shard).filter(|replica| replica.is_leader()) {
+        Some(replica) if replica.knows_its_past() => core.check_states(shard),
+        Some(_) => Err(Refusal::Overloaded),
+        None => Err(core.refusal(shard)),
     }
 }
 

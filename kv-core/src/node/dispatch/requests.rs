@@ -3,7 +3,8 @@
 use alloc::boxed::Box;
 
 use crate::access::Caller;
-use crate::id::{RequestHandle, ShardId, Timestamp};
+use crate::etcd::{self, Freshness};
+use crate::id::{Epoch, RequestHandle, ShardId, Timestamp};
 use crate::machine::{Command, MetaCommand, Query, Run};
 use crate::node::members::{admin, forward, map};
 use crate::node::reads::at_replica;
@@ -81,6 +82,11 @@ impl Node {
             }
             ClientRequest::SelectMany { shards, select, is_issued } => {
                 return self.core.start_index_batch(handle, shards, select, is_issued);
+            }
+            ClientRequest::Inspect { shard, epoch, at: Timestamp::MAX, inspection }
+                if is_etcd_read_at_leader(&inspection) =>
+            {
+                self.read_etcd(handle, (shard, epoch), inspection)?;
             }
             ClientRequest::Inspect { shard, at, inspection, .. } if inspection.is_for_replica() => {
                 at_replica::inspect(&mut self.core, shard, handle, at, inspection)?;
@@ -218,6 +224,26 @@ impl Node {
         Ok(None)
     }
 
+    /// Reads the current state of the etcd API. Counted revisions need no timestamp for that.
+    fn read_etcd(
+        &mut self,
+        handle: RequestHandle,
+        (shard, epoch): (ShardId, Epoch),
+        inspection: Box<Inspection>,
+    ) -> Result<(), Refusal> {
+        let keys: KeyRange = inspection.keys();
+        self.core.check_range(shard, epoch, &keys)?;
+        if let Inspection::Etcd(etcd::Read { freshness: Freshness::After(seen), .. }) = *inspection
+        {
+            let query = Query::Inspect(inspection, keys.into());
+            return self.blocking.await_revision(&mut self.core, (shard, handle), seen, query);
+        }
+        self.core.start_read(
+            shard,
+            LeaderQuery::newest(handle, Query::Inspect(inspection, keys.into()), None),
+        )
+    }
+
     /// Makes sure that the state of the meta group is the newest. That group has no keys, so the key only tells
     /// afterwards what was asked: nothing stands for the catalog.
     fn read_meta(&mut self, handle: RequestHandle, subject: &'static str) -> Result<(), Refusal> {
@@ -269,6 +295,10 @@ impl Node {
             self.core.reply(reply_to, body);
         }
     }
+}
+
+fn is_etcd_read_at_leader(inspection: &Inspection) -> bool {
+    matches!(inspection, Inspection::Etcd(read) if read.freshness != Freshness::Local)
 }
 
 /// The query for a typed read outside of a transaction.

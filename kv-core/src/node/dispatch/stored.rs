@@ -44,6 +44,7 @@ impl Node {
                 }
                 self.on_applied(shard, applied, outcomes, states);
                 self.blocking.feeds.on_applied(&mut self.core, shard);
+                self.blocking.revisions.on_applied(&mut self.core, shard);
             }
             StorageReply::Read { handle, result } if self.eventual.reads(handle) => {
                 if let (Err(ReadError::Damaged(damage)), Phase::Running) =
@@ -293,7 +294,12 @@ impl Node {
                 _ => ClientReply::Written(WriteResult::Done(done)),
             },
             Outcome::Written(result) => ClientReply::Written(result),
-            Outcome::None if matches!(hold, Hold::InFlight(_) | Hold::Write(_)) => {
+            Outcome::None
+                if matches!(
+                    hold,
+                    Hold::InFlight(_) | Hold::Write(_) | Hold::EtcdKeys(_) | Hold::EtcdState
+                ) =>
+            {
                 ClientReply::Refused(Refusal::Other {
                     code: Refusal::RESULT_KEPT,
                     class: RefusalClass::Unknown,

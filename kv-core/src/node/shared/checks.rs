@@ -105,6 +105,13 @@ impl Core {
                 check_size("value", op.value_size(), VALUE_BYTES_MAX)?;
                 self.check_level(shard, Level::ETCD)
             }
+            WriteOp::Etcd { key, .. } if key.bytes != crate::etcd::TAG => {
+                Err(Refusal::InvalidStep { reason: "an etcd request must name the key {e}".into() })
+            }
+            WriteOp::Etcd { .. } => {
+                check_size("request", op.value_size(), VALUE_BYTES_MAX)?;
+                self.check_level(shard, Level::ETCD_HISTORY)
+            }
             WriteOp::Update { op, .. } => {
                 op.check()?;
                 self.check_level(shard, op.level())
@@ -193,7 +200,8 @@ impl Core {
     /// entries must be applied everywhere.
     pub(crate) fn check_space(&self, shard: ShardId, op: &WriteOp) -> Result<(), Refusal> {
         let makes_room = matches!(op, WriteOp::Delete { .. } | WriteOp::Revise { value: None, .. })
-            || matches!(op, WriteOp::Update { op, .. } if op.needs_no_room());
+            || matches!(op, WriteOp::Update { op, .. } if op.needs_no_room())
+            || matches!(op, WriteOp::Etcd { write, .. } if !write.op.needs_room());
         if makes_room { Ok(()) } else { self.check_room(shard) }
     }
 

@@ -13,14 +13,16 @@
 //!   write is applied. Otherwise the write waits for the lock like a transaction.
 //! - Work that waits for a lock is registered for a timestamp only once it has the lock.
 
+use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::vec::Vec;
 use core::mem;
 use core::ops::Bound;
 
 use super::waiting::{AwaitingTimestamp, Hold, LeaderQuery, ReplyTo, WaitingStep};
-use crate::id::{RequestId, ShardId, Timestamp};
-use crate::locks::{LockMode, LockTable, Target};
+use crate::etcd;
+use crate::id::{KeyspaceId, RequestId, ShardId, Timestamp};
+use crate::locks::{Acquire, LockMode, LockTable, Target};
 use crate::machine::Transactions;
 use crate::observe::Obstacle;
 use crate::op::{Key, KeyRange};
@@ -139,6 +141,12 @@ pub(crate) struct Locking {
     pub(crate) finished_ts: Timestamp,
     /// True while a sweep waits for its timestamp, or to be applied.
     pub(crate) is_sweeping: bool,
+    /// The same for the expiry of etcd leases.
+    pub(crate) is_expiring: bool,
+    /// For each keyspace whose etcd writes wait in `writes`, the one that claims the keys for them all.
+    etcd_claims: BTreeMap<KeyspaceId, u64>,
+    /// The time up to which this leader has advanced the clock of etcd leases.
+    pub(crate) lease_clock_at: Option<Instant>,
 }
 
 impl Locking {
@@ -286,6 +294,10 @@ impl Locking {
         match hold {
             Hold::InFlight(key) => self.table.end_write(key),
             Hold::Sweep => self.is_sweeping = false,
+            Hold::EtcdKeys(keyspace) | Hold::EtcdExpiry(keyspace) => {
+                self.is_expiring &= !matches!(hold, Hold::EtcdExpiry(_));
+                self.table.end_range_write(&etcd::key_range(*keyspace, &etcd::ALL));
+            }
             Hold::Write(number) => self.table.release(Owner::Write(*number)),
             Hold::Txn(txn) => {
                 let was_active = self.active.remove(txn).is_some();
@@ -306,8 +318,60 @@ impl Locking {
             Hold::Resolve { txn, participant } => {
                 self.resolving.remove(&(*txn, *participant));
             }
-            Hold::Nothing | Hold::Abort(_) | Hold::Finish { .. } => {}
+            Hold::Nothing | Hold::EtcdState | Hold::Abort(_) | Hold::Finish { .. } => {}
         }
+    }
+
+    /// Begins work that may write any etcd key of a keyspace. Returns the work that can go on, which is none if it
+    /// waits for transactions; or the work itself as an error if the lock table is full.
+    ///
+    /// Such writes never wait for each other. So those that wait share one claim, and go on together.
+    pub(crate) fn admit_etcd_write(
+        &mut self,
+        now: Instant,
+        keyspace: KeyspaceId,
+        write: AwaitingTimestamp,
+    ) -> Result<Vec<AwaitingTimestamp>, Box<AwaitingTimestamp>> {
+        let range: KeyRange = etcd::key_range(keyspace, &etcd::ALL);
+        if self.table.is_range_free(&range) {
+            self.table.begin_range_write(&range);
+            return Ok(alloc::vec![write]);
+        }
+        self.last_write += 1;
+        let (number, rank) = (self.last_write, (now, Age(u64::MAX)));
+        let acquired: Acquire = match self.etcd_claims.contains_key(&keyspace) {
+            true => Acquire::Waiting,
+            false => self.table.acquire_since(
+                Owner::Write(number),
+                Target::Range(range),
+                LockMode::Exclusive,
+                rank,
+            ),
+        };
+        if acquired == Acquire::Full {
+            return Err(write.into());
+        }
+        self.etcd_claims.entry(keyspace).or_insert(number);
+        self.writes.insert(number, write);
+        Ok(if acquired == Acquire::Granted { self.take_granted_writes(number) } else { Vec::new() })
+    }
+
+    /// The writes that can go on because the claim of this one was granted.
+    pub(crate) fn take_granted_writes(&mut self, number: u64) -> Vec<AwaitingTimestamp> {
+        let Some((&keyspace, _)) = self.etcd_claims.iter().find(|(_, owner)| **owner == number)
+        else {
+            return Vec::from_iter(self.writes.remove(&number));
+        };
+        self.etcd_claims.remove(&keyspace);
+        let (sharing, others): (BTreeMap<_, _>, _) = mem::take(&mut self.writes).into_iter().partition(
+            |(_, write)| matches!(write.hold, Hold::EtcdKeys(own) | Hold::EtcdExpiry(own) if own == keyspace),
+        );
+        self.writes = others;
+        let writes: Vec<AwaitingTimestamp> = sharing.into_values().collect();
+        let range: KeyRange = etcd::key_range(keyspace, &etcd::ALL);
+        writes.iter().for_each(|_| self.table.begin_range_write(&range));
+        self.table.release(Owner::Write(number));
+        writes
     }
 
     /// Notes the end of a transaction that has only begun to probe for a scan.
@@ -383,7 +447,6 @@ impl Locking {
 /// Takes the locks of a prepared transaction. They are free, and there is room: a leader prepares
 /// only locks that its own table holds, and no table has room for more.
 fn lock(table: &mut LockTable<Owner>, txn: TxnId, prepared: &Prepared) {
-    use crate::locks::Acquire;
     planted!(PreparedLocksForgotten, return);
     let Part { reads, writes, ranges } = &prepared.part;
     let point = |key: &Key| Target::Key(key.clone());

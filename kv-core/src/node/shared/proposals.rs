@@ -8,7 +8,7 @@ use super::held::Answers;
 use super::replies::aborted;
 use super::waiting::{AwaitingTimestamp, Hold, PendingWrite, ReplyTo, Step, WaitingStep};
 use super::watermark::{WATERMARK_STEPS, millis};
-use crate::id::{AppendId, NodeId, RequestHandle, RequestId, ShardId, Timestamp};
+use crate::id::{AppendId, KeyspaceId, NodeId, RequestHandle, RequestId, ShardId, Timestamp};
 use crate::level::Level;
 use crate::machine::{Command, MetaCommand};
 use crate::node::Output;
@@ -30,6 +30,24 @@ impl Core {
             replica.registered_count += 1;
             self.stamps.waiting.insert(shard);
             self.touched.insert(shard);
+        }
+    }
+
+    /// Registers work that may write any etcd key of a keyspace, as soon as no transaction has locked one.
+    pub(crate) fn register_etcd_work(
+        &mut self,
+        shard: ShardId,
+        keyspace: KeyspaceId,
+        work: AwaitingTimestamp,
+    ) {
+        let Some(replica) = self.replicas.get_mut(&shard) else { return };
+        match replica.locking.admit_etcd_write(self.now, keyspace, work) {
+            Ok(admitted) => admitted.into_iter().for_each(|work| self.register_work(shard, work)),
+            Err(work) => {
+                replica.locking.is_expiring &= !matches!(work.hold, Hold::EtcdExpiry(_));
+                self.pending_bytes.give_back(work.bytes);
+                self.reply(work.reply_to, ClientReply::Refused(Refusal::Overloaded));
+            }
         }
     }
 

@@ -10,7 +10,9 @@ use alloc::boxed::Box;
 use alloc::vec::Vec;
 use core::time::Duration;
 
-use crate::id::{Epoch, LogIndex, NodeId, RequestHandle, RequestId, Round, ShardId, Timestamp};
+use crate::id::{
+    Epoch, KeyspaceId, LogIndex, NodeId, RequestHandle, RequestId, Round, ShardId, Timestamp,
+};
 use crate::locks::{LockMode, Target};
 use crate::machine::{Command, Query};
 use crate::op::{Key, KeyRange, PageLimit, WriteOp};
@@ -79,13 +81,15 @@ pub(crate) enum Work {
     },
     /// A step of the sweep.
     Sweep,
+    /// The expiry of etcd leases.
+    ExpireLeases { keyspace: KeyspaceId, elapsed_ms: u32 },
 }
 
 impl Work {
     /// The least timestamp that the work can take.
     pub(crate) fn min_commit(&self) -> Timestamp {
         match self {
-            Self::Write { .. } | Self::Sweep => Timestamp(0),
+            Self::Write { .. } | Self::Sweep | Self::ExpireLeases { .. } => Timestamp(0),
             Self::Commit { min_commit, .. } => *min_commit,
         }
     }
@@ -98,6 +102,9 @@ impl Work {
             }
             Self::Write { request, op } => Command::Update { request, op, moment },
             Self::Sweep => Command::Sweep { commit_ts },
+            Self::ExpireLeases { keyspace, elapsed_ms } => {
+                Command::ExpireLeases { keyspace, commit_ts, elapsed_ms }
+            }
             // Others may have seen the value go. If an earlier copy has committed, the entry finds that.
             Self::Commit { request, txn, until: Some(until), .. }
                 if until <= commit_ts.millis() && !planted!(CommitAfterExpiry) =>
@@ -133,6 +140,12 @@ pub(crate) enum Hold {
     Sweep,
     /// No lock, but the key counts as in flight.
     InFlight(Key),
+    /// No lock, but all etcd keys of the keyspace count as in flight.
+    EtcdKeys(KeyspaceId),
+    /// The same, and no other expiry of leases begins.
+    EtcdExpiry(KeyspaceId),
+    /// No lock. The entry is a write of the etcd API that touches no key.
+    EtcdState,
     /// The lock of a single write that had to wait for it.
     Write(u64),
     /// All locks of a transaction, which the entry prepares or decides.

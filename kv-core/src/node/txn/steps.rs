@@ -578,7 +578,7 @@ fn on_granted(core: &mut Core, shard: ShardId, owner: Owner) {
     }
     match owner {
         Owner::Write(number) => {
-            if let Some(write) = locking.writes.remove(&number) {
+            for write in locking.take_granted_writes(number) {
                 core.register_work(shard, write);
             }
         }

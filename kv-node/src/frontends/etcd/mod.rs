@@ -1,7 +1,8 @@
 //! The port for the etcd v3 API: gRPC over HTTP/2, and the JSON gateway over either version of HTTP.
 //!
 //! [`kv_etcd`] has the semantics. [`connection`] authenticates requests, [`calls`] dispatches them, and [`wire`] reads
-//! and writes their messages. [`metadata`] has their options, [`tokens`] their logins, and [`probes`] the health checks.
+//! and writes their messages. [`metadata`] has their options, [`tokens`] their logins, and [`probes`] the health
+//! checks.
 
 mod calls;
 mod connection;

@@ -32,8 +32,8 @@ const BITS_MAX: u64 = 8;
 /// do not matter.
 const TRIES: u32 = 64;
 
-/// Layout of the applied state on a disk.
-pub(in crate::kv) fn tree_options(memory: Memory, mutants: Mutants) -> TreeOptions {
+/// Layout of the applied state on a disk, for the life of a server with this seed.
+pub(in crate::kv) fn tree_options(memory: Memory, mutants: Mutants, seed: u64) -> TreeOptions {
     let factor = if memory == Memory::Large { 16 } else { 1 };
     TreeOptions {
         memtable_bytes: factor * 64 * 1024,
@@ -42,6 +42,7 @@ pub(in crate::kv) fn tree_options(memory: Memory, mutants: Mutants) -> TreeOptio
         table_bytes: 32 * 1024,
         base_level_bytes: 128 * 1024,
         level0_compact: 2,
+        apply_page_rows: if seed.is_multiple_of(3) { 3 } else { u32::MAX },
         mutants,
         ..TreeOptions::new(0)
     }

@@ -148,7 +148,7 @@ impl Settings {
         let node = self.founder.unwrap_or(NodeId::UNKNOWN);
         let options = OpenOptions {
             log_segment_bytes: SEGMENT_BYTES,
-            tree: tree_options(self.cluster.memory, self.mutants),
+            tree: tree_options(self.cluster.memory, self.mutants, self.seed),
             damage,
             ..OpenOptions::new(CLUSTER_NAME, node, fresh_incarnation)
         };

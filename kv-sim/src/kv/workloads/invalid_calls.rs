@@ -166,7 +166,8 @@ fn invalidate(call: &mut Call, rng: &mut Rng) {
             | WriteOp::Delete { key }
             | WriteOp::Cas { key, .. }
             | WriteOp::Update { key, .. }
-            | WriteOp::Revise { key, .. },
+            | WriteOp::Revise { key, .. }
+            | WriteOp::Etcd { key, .. },
         )
         | Call::Txn {
             op:

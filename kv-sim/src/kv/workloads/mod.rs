@@ -46,7 +46,7 @@ use crate::kv::clients::workload::Workload;
 use crate::scenario::Scenario;
 
 /// All workloads, the default first.
-pub(super) const ALL: [&dyn Workload; 69] = [
+pub(super) const ALL: [&dyn Workload; 70] = [
     &single::REGISTER,
     &single::KV,
     &bank::Bank,
@@ -116,6 +116,7 @@ pub(super) const ALL: [&dyn Workload; 69] = [
     &contention::MIXED,
     &time::Time,
     &redis::Settings,
+    &transfer::Transfer::Etcd,
 ];
 
 /// The workload of a scenario.

@@ -84,7 +84,10 @@ pub(super) fn first_step(call: &Call) -> Option<TxnOp> {
     match op {
         WriteOp::Put { key, value } => Some(TxnOp::Put { key, value }),
         WriteOp::Cas { key, .. } => Some(TxnOp::GetForUpdate { key }),
-        WriteOp::Delete { .. } | WriteOp::Update { .. } | WriteOp::Revise { .. } => None,
+        WriteOp::Delete { .. }
+        | WriteOp::Update { .. }
+        | WriteOp::Revise { .. }
+        | WriteOp::Etcd { .. } => None,
     }
 }
 

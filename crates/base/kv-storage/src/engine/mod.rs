@@ -397,7 +397,8 @@ fn apply_some(
         let Ok(command) = Command::decode(&entry.payload) else {
             return Err(unknown_entry(id, entry).expect("what does not decode is unknown").into());
         };
-        let view = ShardView { tree, local_id: shard.local_id };
+        let view =
+            ShardView { tree, local_id: shard.local_id, page_rows_max: tree.apply_page_rows() };
         let (batch, mut outcome) = shard.machine.apply_command(&view, entry.id, command)?;
         bytes += write(tree, shard.local_id, &batch);
         if let Outcome::Written(WriteResult::Done(_)) | Outcome::Local(_) = &outcome {

@@ -31,6 +31,7 @@ const BATCH_BYTES_MAX: usize = 256 * 1024;
 pub(super) struct ShardView<'a> {
     pub(super) tree: &'a Tree,
     pub(super) local_id: LocalShardId,
+    pub(super) page_rows_max: u32,
 }
 
 impl ReadView for ShardView<'_> {
@@ -53,7 +54,12 @@ impl ReadView for ShardView<'_> {
         limit: PageLimit,
     ) -> Result<StoredPage, TreeError> {
         let (from, to) = self.bounds(range);
-        self.stored_page(&from, &to, at, limit)
+        self.stored_page(
+            &from,
+            &to,
+            at,
+            PageLimit { rows: limit.rows.min(self.page_rows_max), ..limit },
+        )
     }
 
     fn short_page(
@@ -79,7 +85,11 @@ impl ReadView for ShardView<'_> {
     }
 }
 
-impl ShardView<'_> {
+impl<'a> ShardView<'a> {
+    fn new(tree: &'a Tree, local_id: LocalShardId) -> Self {
+        Self { tree, local_id, page_rows_max: u32::MAX }
+    }
+
     /// A range as keys of the tree.
     fn bounds(&self, range: &KeyRange) -> (Vec<u8>, Vec<u8>) {
         let keyspace = u64::from(self.local_id.0) << 32 | u64::from(range.start.keyspace.0);
@@ -182,7 +192,7 @@ impl Engine {
             });
             let result: Option<Lookup> = match readable {
                 Some((shard, key)) => {
-                    let view = ShardView { tree, local_id: shard.local_id };
+                    let view = ShardView::new(tree, shard.local_id);
                     machine::look_up(&view, key, at, &mut bytes_left)?
                 }
                 None => Some(Lookup::Skipped),
@@ -248,7 +258,7 @@ impl Engine {
         }
         // A shard that has applied nothing is as empty as a local id that was never used.
         let unused = LocalShardId(self.state.next_local_id);
-        Ok(ShardView { tree, local_id: shard.map_or(unused, |shard| shard.local_id) })
+        Ok(ShardView::new(tree, shard.map_or(unused, |shard| shard.local_id)))
     }
 
     /// A shard's keys with their newest strings, in order, whether they have expired or not.
@@ -259,7 +269,7 @@ impl Engine {
         let mut strings: Vec<(Key, Found)> = Vec::new();
         for (key, version, mut datum) in self.rows(shard)? {
             if let (Some(tree), Some(shard)) = (&self.tree, self.state.shards.get(&shard)) {
-                let view = ShardView { tree, local_id: shard.local_id };
+                let view = ShardView::new(tree, shard.local_id);
                 datum = machine::joined(&view, &key, datum, Timestamp::MAX).map_err(damage_of)?;
             }
             let found = |string| (key, Found { version, value: Value::String(string) });
@@ -276,7 +286,7 @@ impl Engine {
         let (Some(tree), Some(shard)) = (&self.tree, self.state.shards.get(&shard)) else {
             return self.damage.clone().map_or(Ok(Vec::new()), Err);
         };
-        ShardView { tree, local_id: shard.local_id }.all().map_err(damage_of)
+        ShardView::new(tree, shard.local_id).all().map_err(damage_of)
     }
 }
 

@@ -62,7 +62,7 @@ fn model_write(model: &mut Model, shard: ShardId, index: u64, op: &WriteOp) -> W
     let version = Timestamp(index);
     let place = (shard, op.key().clone());
     match op {
-        WriteOp::Update { .. } | WriteOp::Revise { .. } => {
+        WriteOp::Update { .. } | WriteOp::Revise { .. } | WriteOp::Etcd { .. } => {
             unreachable!("these keys hold plain strings")
         }
         WriteOp::Put { value, .. } => {

@@ -33,6 +33,9 @@ pub struct TreeOptions {
     pub level0_stop: usize,
     /// True to compress blocks with LZ4. Tables of both kinds may stand side by side.
     pub compression: bool,
+    /// The most rows of a page that an applied entry reads. Over tombstones, each replica ends its pages elsewhere; the
+    /// simulator lowers this to make that common.
+    pub apply_page_rows: u32,
     /// Planted bugs: none in production.
     pub mutants: Mutants,
 }
@@ -53,6 +56,7 @@ impl TreeOptions {
             level0_compact: 4,
             level0_stop: 12,
             compression: false,
+            apply_page_rows: u32::MAX,
             mutants: Mutants::NONE,
         }
     }

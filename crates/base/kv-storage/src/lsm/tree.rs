@@ -193,6 +193,10 @@ impl Tree {
         self.view.scan(scan, rows_max, bytes_max)
     }
 
+    pub(crate) fn apply_page_rows(&self) -> u32 {
+        self.disk.options.apply_page_rows
+    }
+
     /// Returns true if the active memtable has reached its size.
     pub fn should_seal(&self) -> bool {
         self.view.memtables[0].read().memory() >= self.disk.options.memtable_bytes

@@ -12,7 +12,7 @@
 //! | 1 | 0.2.0 | a hash of the state itself; addresses and replica counts in the log; types, expiry, keyspaces |
 //! | 2 | 0.3.0 | dropped keyspaces that can be brought back; indexes; feeds; users and roles |
 //! | 3 | 0.4.0 | token expiry and revocation; backup role; column types; chunked strings; key counts; zones; etcd |
-//! | 4 | 0.5.0 | steps of cluster time; retention that skips gaps; attachment tags; default TTLs in transactions |
+//! | 4 | 0.5.0 | steps of cluster time; retention that skips gaps; attachment tags; early default TTLs; etcd history |
 //!
 //! Whatever changes the meaning of a log entry belongs to a level: commands, limits, parsers and
 //! random choices. The forms of a level may change until its release is out, and never after.
@@ -69,6 +69,8 @@ impl FormatLevel {
     pub const EARLY_DEFAULT_TTL: Self = Self(4);
     /// The level from which all nodes know the random login tokens of the etcd API.
     pub const ETCD_TOKENS: Self = Self(4);
+    /// The level at which the shard runs the transactions of the etcd API, and keeps its history and leases.
+    pub const ETCD_HISTORY: Self = Self(4);
     /// The highest level that this program knows.
     pub const NEWEST: Self = Self(4);
 }

@@ -1,6 +1,7 @@
 //! The data model: keys, values and transactions, and the features built on them.
 
 pub mod access;
+pub mod etcd;
 pub mod eventual;
 pub mod feed;
 pub mod index;

@@ -13,6 +13,7 @@ use alloc::vec::Vec;
 
 use serde::{Deserialize, Serialize};
 
+use crate::etcd;
 use crate::id::{KeyspaceId, Timestamp};
 use crate::level::FormatLevel;
 use crate::values::op::Op;
@@ -165,6 +166,14 @@ pub enum WriteOp {
         /// Its new value, without a header; none removes it.
         value: Option<Value>,
     },
+    /// A request of the etcd API, which may write any of its keys. The result is a [`WriteResult::Done`], whose
+    /// `Bytes` are an encoded `Result` of [`etcd::Applied`] and [`etcd::Failure`]. Since level 4.
+    Etcd {
+        /// The key [`etcd::TAG`], which names the keyspace and the shard.
+        key: Key,
+        /// The request.
+        write: Box<etcd::Write>,
+    },
 }
 
 impl WriteOp {
@@ -174,6 +183,7 @@ impl WriteOp {
             Self::Put { .. } | Self::Delete { .. } | Self::Cas { .. } => FormatLevel::FIRST,
             Self::Update { op, .. } => op.level(),
             Self::Revise { .. } => FormatLevel::ETCD,
+            Self::Etcd { .. } => FormatLevel::ETCD_HISTORY,
         }
     }
 
@@ -184,7 +194,8 @@ impl WriteOp {
             | Self::Delete { key }
             | Self::Cas { key, .. }
             | Self::Update { key, .. }
-            | Self::Revise { key, .. } => key,
+            | Self::Revise { key, .. }
+            | Self::Etcd { key, .. } => key,
         }
     }
 
@@ -200,6 +211,7 @@ impl WriteOp {
             Self::Delete { .. } => 0,
             Self::Revise { value, .. } => value.as_ref().map_or(0, Value::size),
             Self::Update { op, .. } => crate::codec::encoded_bytes(op),
+            Self::Etcd { write, .. } => crate::codec::encoded_bytes(write),
         }
     }
 

@@ -9,7 +9,6 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::codec;
 use crate::eventual::{Cells, Probe, Span, Sum};
 use crate::feed::Changes;
 use crate::feed::Position;
@@ -17,6 +16,7 @@ use crate::id::{KeyspaceId, Timestamp};
 use crate::level::FormatLevel;
 use crate::op::{Found, Key, KeyRange, Page, PageLimit};
 use crate::values::{Datum, Moment, Op, Script, Trial, ValueError};
+use crate::{codec, etcd};
 
 /// An allowance for what a row takes beside its key and value.
 const ROW_BYTES: usize = 64;
@@ -137,11 +137,17 @@ pub enum Inspection {
     /// The keyspaces as the replica that is asked knows them (`Bytes`, an encoded
     /// [`Catalog`](crate::keyspace::Catalog)). Since protocol 12.
     ReplicaCatalog,
+    /// A read of the etcd API (`Bytes`, an encoded `Result` of its reply and [`etcd::Failure`]). At
+    /// [`Timestamp::MAX`] it reads the current state. Since protocol 12.
+    Etcd(etcd::Read),
 }
 
 impl Inspection {
     /// Returns whether any replica answers it, rather than the leader.
     pub fn is_for_replica(&self) -> bool {
+        if let Self::Etcd(read) = self {
+            return read.freshness != etcd::Freshness::Linearizable;
+        }
         matches!(self, Self::ReplicaTime(_) | Self::ReplicaPage(..) | Self::ReplicaCatalog)
     }
 
@@ -155,6 +161,7 @@ impl Inspection {
                 range.clone()
             }
             Self::ReplicaCatalog => KeyRange::from(..),
+            Self::Etcd(read) => etcd::key_range(read.keyspace, &read.keys),
             Self::Elements(keyspace, reads) => span(*keyspace, reads.iter().map(|(key, _)| key)),
             Self::Heads { keyspace, keys, .. } => span(*keyspace, keys.iter()),
             Self::RandomFields { key, .. } | Self::Patch { key, .. } => {

@@ -1,13 +1,15 @@
 //! The revisions and stored values of the etcd API.
 //!
-//! A revision is a timestamp with a shorter counter: `milliseconds << 11 | counter`. It stays below 2^53 until the year
-//! 2109. That matters because JavaScript clients round larger numbers, and then silently skip watch events.
+//! The revisions of a new keyspace [count its writes](crate::etcd). In one that release 0.4.0 has served, a revision is
+//! a timestamp with a shorter counter: `milliseconds << 11 | counter`. It stays below 2^53 until the year 2109. That
+//! matters because JavaScript clients round larger numbers, and then silently skip watch events.
 
 use alloc::format;
 use alloc::vec::Vec;
 
 use bytes::{Buf as _, BufMut as _, Bytes};
 
+use crate::etcd::REVISION_MAX;
 use crate::id::{KeyspaceId, Timestamp};
 
 /// The name of the keyspace.
@@ -21,7 +23,7 @@ pub const PER_MILLISECOND: u64 = 1 << COUNTER_BITS;
 
 /// The first byte of a value with a header. No UTF-8 text begins with it.
 const FORMAT: u8 = 0xfe;
-const HEADER_BYTES: usize = 25;
+pub(crate) const HEADER_BYTES: usize = 25;
 
 /// The revision of a timestamp. One that was computed rather than issued is rounded down.
 pub fn of(at: Timestamp) -> i64 {
@@ -35,7 +37,8 @@ pub fn timestamp(revision: i64) -> Timestamp {
     Timestamp::at_millis(revision >> COUNTER_BITS).after(revision % PER_MILLISECOND)
 }
 
-/// The key in `kv.system` with the revision up to which a keyspace is compacted.
+/// The key in `kv.system` that marks a keyspace as used. If it holds a number, revisions follow the clock, and that is
+/// the one up to which the keyspace was compacted before format version 4.
 pub fn compaction_key(keyspace: KeyspaceId) -> Bytes {
     format!("{STATE_PREFIX}compacted/{}", keyspace.0).into()
 }
@@ -60,6 +63,11 @@ impl Header {
         Self { create_revision, write_count: count.saturating_add(1), lease }
     }
 
+    pub(crate) fn is_plausible(self) -> bool {
+        (0..REVISION_MAX).contains(&self.create_revision)
+            && (1..REVISION_MAX).contains(&self.write_count)
+    }
+
     /// The string to store: a format byte, the three fields in big-endian order, and the value.
     pub fn encode(self, value: &[u8]) -> Bytes {
         let mut bytes: Vec<u8> = Vec::with_capacity(HEADER_BYTES + value.len());
@@ -73,7 +81,12 @@ impl Header {
 
     /// Splits the string that was stored at `version`. One that another API has written has no header, and counts as a
     /// new key: an error would break every list and watch that includes it.
-    pub fn decode(version: Timestamp, mut bytes: Bytes) -> (Self, Bytes) {
+    pub fn decode(version: Timestamp, bytes: Bytes) -> (Self, Bytes) {
+        Self::decode_at(of(version), bytes)
+    }
+
+    /// The same for the string that a revision has stored.
+    pub fn decode_at(revision: i64, mut bytes: Bytes) -> (Self, Bytes) {
         let mut header: Self = Self::next(None, 0);
         if bytes.len() >= HEADER_BYTES && bytes[0] == FORMAT {
             bytes.advance(1);
@@ -84,7 +97,7 @@ impl Header {
             };
         }
         if header.create_revision == 0 {
-            header.create_revision = of(version);
+            header.create_revision = revision;
         }
         (header, bytes)
     }

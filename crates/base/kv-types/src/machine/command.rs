@@ -13,7 +13,7 @@ use crate::cluster::ClusterRecord;
 use crate::cluster_time::TimedRaise;
 use crate::codec::{self, CodecError};
 use crate::group::Configuration;
-use crate::id::{Address, Incarnation, NodeId, RequestId, ShardId, Timestamp};
+use crate::id::{Address, Incarnation, KeyspaceId, NodeId, RequestId, ShardId, Timestamp};
 use crate::index::Schema;
 use crate::keyspace::{Catalog, KeyspaceChange};
 use crate::level::FormatLevel;
@@ -121,10 +121,19 @@ pub enum Command {
     Schema(Arc<Schema>),
     /// [`Self::RaiseBound`] that may skip an outage ([`cluster_time`](crate::cluster_time)). Since level 4.
     RaiseTime(TimedRaise),
+    /// Advances the clock of the etcd API's leases, and revokes those that have expired. Since level 4.
+    ExpireLeases {
+        /// The etcd keyspace.
+        keyspace: KeyspaceId,
+        /// The version of the deletes.
+        commit_ts: Timestamp,
+        /// The leader's monotonic time since its last entry that advanced the clock.
+        elapsed_ms: u32,
+    },
 }
 
 /// Number of the last variant of [`Command`] in its encoding.
-const LAST_KIND: u8 = 17;
+const LAST_KIND: u8 = 18;
 
 /// The first bytes of an encoded [`Command::Configuration`]: the version, then the variant.
 const CONFIGURATION_PREFIX: [u8; 2] = [0, 3];
@@ -241,6 +250,7 @@ impl Command {
             // Their leader has checked each script when it took the step, which spares decoding them again.
             Self::Prepare { .. } | Self::Decide { .. } => FormatLevel::FIRST,
             Self::RaiseTime(_) => FormatLevel::TIME_STEPS,
+            Self::ExpireLeases { .. } => FormatLevel::ETCD_HISTORY,
             Self::Level(level) => *level,
             Self::Update { op, .. } => op.level().max(FormatLevel::VALUES),
             Self::Sweep { .. } | Self::Local(_) => FormatLevel::VALUES,
@@ -306,16 +316,14 @@ mod tests {
 
     #[test]
     fn commands_of_later_versions_are_told_from_those_that_are_known() {
-        let raise = Raise { unix_ms: 1, advance_max_ms: 1 };
-        let raise =
-            TimedRaise { raise, elapsed_ms: 1, agreed_ms: None, step_max_ms: 0, advance_to_ms: 0 };
-        let last = Command::RaiseTime(raise).encode();
+        let (keyspace, commit_ts) = (KeyspaceId(1), Timestamp(1));
+        let last = Command::ExpireLeases { keyspace, commit_ts, elapsed_ms: 1 }.encode();
         assert_eq!(last[..2], [0, LAST_KIND]);
         assert_eq!(Command::unknown_format(&last), None);
         assert_eq!(Command::unknown_format(&Command::Noop.encode()), None);
         let found = |payload: &[u8]| Command::unknown_format(payload).expect("is unknown").found;
         assert_eq!(found(&[1, 0]), "a command of version 2");
-        assert_eq!(found(&[0, LAST_KIND + 1]), "a command of kind 18");
+        assert_eq!(found(&[0, LAST_KIND + 1]), "a command of kind 19");
         let later = Command::Level(FormatLevel(FormatLevel::NEWEST.0 + 1)).encode();
         assert!(found(&later).contains("level 5 is unknown"), "{}", found(&later));
         // An unknown command of the meta group.

@@ -57,6 +57,11 @@ impl Digest<'_> {
             self.number(time.lag_ms.unwrap_or(u64::MAX));
             self.number(time.gains.last().map_or(0, |gain| gain.gained_ms));
         }
+        if ledger.etcd.is_used() {
+            self.bytes(b"etcd");
+            self.number(ledger.etcd.row_version);
+            self.number(ledger.etcd.lease_clock_ms);
+        }
         if let Some(gap) = ledger.gaps.all().last() {
             self.bytes(b"gaps");
             self.number(gap.to_ms);

@@ -62,6 +62,10 @@ impl Machine {
                 let catalog = Catalog::clone(&self.ledger.catalog).without_retired();
                 Ok(Output::Bytes(codec::encode(&catalog).into()))
             }
+            Inspection::Etcd(read) => match self.read_etcd(view, read, at)? {
+                Some(reply) => Ok(Output::Bytes(reply)),
+                None => return Ok(Answer::NeedsTime { next: None }),
+            },
             Inspection::Elements(keyspace, reads) => Ok(elements(view, *keyspace, reads, at)?),
             Inspection::ChangedKeys(keyspace, from) => {
                 self.changed_keys(view, *keyspace, from, at)?

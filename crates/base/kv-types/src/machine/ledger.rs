@@ -13,6 +13,7 @@ use serde::{Deserialize, Serialize};
 
 use super::counts::KeyCounts;
 use super::derived::Derived;
+use super::etcd::Etcd;
 use super::gaps::Gaps;
 use crate::access::Access;
 use crate::cluster_time::TimeRecord;
@@ -72,6 +73,9 @@ pub(super) struct Ledger {
     /// The numbers of keys, another part of their own.
     #[serde(skip)]
     pub(super) counts: KeyCounts,
+    /// The state of the etcd API, another part of its own.
+    #[serde(skip)]
+    pub(super) etcd: Etcd,
     /// The expired keys that this replica has removed since it was opened.
     #[serde(skip)]
     pub(super) expired: Tally,

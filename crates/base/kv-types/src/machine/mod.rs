@@ -31,6 +31,7 @@ mod command;
 mod counts;
 mod derived;
 mod digest;
+mod etcd;
 mod examine;
 mod fetch;
 mod gaps;
@@ -60,6 +61,7 @@ use alloc::vec::Vec;
 
 pub use command::{Command, MetaCommand, configuration_in};
 pub use derived::Derived;
+pub use etcd::EtcdSummary;
 pub use gaps::Gaps;
 pub use ledger::Tally;
 pub use local::{LocalCommand, LocalOutcome, LocalQuery, LocalSummary};
@@ -162,13 +164,15 @@ enum StoredPart<S, P, D, L> {
     Time(Arc<TimeRecord>),
     /// The periods that retention does not count, once there was one. This part follows `Ledger`.
     Gaps(Gaps),
+    /// The state of the etcd API, once it was activated. This part follows `Ledger`.
+    Etcd(Box<etcd::Etcd>),
 }
 
 /// The input of the hash for a small entry.
 const HASHED_BYTES_USUAL: usize = 1_024;
 
 /// Number of the last variant of [`StoredPart`] in its encoding.
-const LAST_PART: u8 = 12;
+const LAST_PART: u8 = 13;
 
 impl crate::tables::Prefetch for Machine {}
 
@@ -204,6 +208,7 @@ impl Machine {
             .chain(counts)
             .chain(self.ledger.time.clone().map(Part::Time))
             .chain(gaps.cloned().map(Part::Gaps))
+            .chain(self.ledger.etcd.is_used().then(|| Part::Etcd(self.ledger.etcd.clone().into())))
             .chain(self.ledger.zones.clone().map(Part::Zones))
             .chain(self.local.clone().map(Part::Local))
             .chain(self.derived().map(Part::Derived))
@@ -255,6 +260,7 @@ impl Machine {
                 Part::Zones(stored) => ledger.zones = Some(stored),
                 Part::Time(stored) => ledger.time = Some(stored),
                 Part::Gaps(stored) => ledger.gaps = stored,
+                Part::Etcd(stored) => ledger.etcd = *stored,
                 Part::Access(stored) => ledger.access = Some(stored),
                 Part::KeyCounts(stored, uncounted) => {
                     (ledger.counts.stored, ledger.counts.uncounted) = (stored, uncounted);
@@ -400,6 +406,13 @@ impl Machine {
                 self.apply_request(view, request, op, moment)?
             }
             Command::Sweep { commit_ts } => (self.sweep(view, commit_ts)?, Outcome::None),
+            Command::ExpireLeases { keyspace, commit_ts, elapsed_ms } => {
+                self.advance_to(commit_ts);
+                let mut writer =
+                    Writer::new(view, (&mut self.ledger, self.level), commit_ts, Source::Request);
+                writer.expire_etcd_leases(keyspace, elapsed_ms)?;
+                (writer.finish()?, Outcome::None)
+            }
             Command::ChangeKeyspace { request, change } => {
                 (WriteBatch::default(), self.change_keyspace(view, request, change)?)
             }
@@ -519,7 +532,8 @@ impl Machine {
             Writer::new(view, (&mut self.ledger, self.level), commit_ts, Source::Sweep);
         writer.count_old_keys()?;
         writer.sweep(&self.transactions)?;
-        let batch = writer.batch;
+        writer.sweep_etcd()?;
+        let batch = writer.finish()?;
         self.ripen();
         Ok(batch)
     }

@@ -74,6 +74,7 @@ impl Machine {
         }
         let mut writer =
             Writer::new(view, (&mut self.ledger, self.level), moment.at, Source::Request);
+        let is_etcd: bool = matches!(op, WriteOp::Etcd { .. });
         let result = writer.execute(op, moment)?;
         // The words of an error are short, and must not decide about rows: a release may change them.
         let is_large = matches!(&result, WriteResult::Done(done)
@@ -91,8 +92,10 @@ impl Machine {
         } else {
             Remembered::Written(result.clone())
         };
-        self.sessions.record(&request, remembered);
-        Ok((writer.batch, Outcome::Written(result)))
+        if !is_etcd || !planted!(EtcdRetryRunsAgain) {
+            self.sessions.record(&request, remembered);
+        }
+        Ok((writer.finish()?, Outcome::Written(result)))
     }
 
     /// In the meta group: changes a keyspace. The result is the version of the catalog.

@@ -10,6 +10,7 @@ use bytes::{Buf as _, Bytes};
 
 use super::Machine;
 use super::derived::Derived;
+use super::etcd::EtcdSummary;
 use super::gaps::{Gap, Gaps};
 use super::ledger::{Freed, Ledger, RESULT_MS_MAX};
 use super::local::LocalSummary;
@@ -22,6 +23,8 @@ use crate::zones::Zones;
 
 /// The least space of old versions for which an idle shard keeps its time going.
 const FREED_BYTES_MIN: u64 = 16 * 1024;
+/// For how long etcd history may be overdue before sweeps hurry. Under load some of it comes due all the time.
+const ETCD_SLACK_MS: u64 = 1_000;
 
 /// The part of a shard's accounts that its node needs.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -52,6 +55,8 @@ pub struct Summary {
     pub time: Option<Arc<TimeRecord>>,
     /// The periods that retention does not count.
     pub gaps: Gaps,
+    /// The keyspace of the etcd API, if it is active on this shard.
+    pub etcd: Option<EtcdSummary>,
 }
 
 impl Machine {
@@ -68,7 +73,8 @@ impl Machine {
             (ledger.due_count > 0).then(|| (&ledger.due_from[..]).try_get_u64().unwrap_or(0));
         let oldest_result =
             ledger.results.keys().next().map(|at| ledger.gaps.after(*at, RESULT_MS_MAX));
-        due_ms = due_ms.into_iter().chain(oldest_result).min();
+        let etcd_due_ms: Option<u64> = ledger.etcd_due_ms();
+        due_ms = due_ms.into_iter().chain(oldest_result).chain(etcd_due_ms).min();
         let mut awaits_watermark = false;
         for (keyspace, Freed { older, newer }) in &ledger.freed {
             let since = if older.0 > 0 { older.1 } else { newer.1 };
@@ -93,6 +99,8 @@ impl Machine {
             usage: ledger.usage.clone(),
             newest: self.newest,
             is_behind: ledger.is_behind
+                || etcd_due_ms
+                    .is_some_and(|ms| ms.saturating_add(ETCD_SLACK_MS) <= self.newest.millis())
                 || !ledger.garbage.is_empty()
                 || !ledger.dropped.is_empty()
                 || ledger.derived.has_work()
@@ -105,6 +113,7 @@ impl Machine {
             zones: ledger.zones.clone(),
             time: ledger.time.clone(),
             gaps: ledger.gaps.clone(),
+            etcd: ledger.etcd_summary(),
         })
     }
 
@@ -156,7 +165,17 @@ impl Machine {
         let indexes = indexes
             .map(|it| (KeyspaceId::of_index(it.id), self.kept_from(it.shape.prefix.keyspace)));
         let feeds = self.ledger.derived.floors(self.newest, &self.ledger.gaps);
-        named.chain(indexes).chain(feeds).chain(own.map(|id| (id, self.newest))).collect()
+        let attached = self.ledger.etcd.stored().map(|id| self.kept_from(id)).min();
+        let etcd = self.ledger.etcd.is_used().then_some([
+            (KeyspaceId::ETCD_HISTORY, self.newest),
+            (KeyspaceId::ETCD_ATTACHED, attached.unwrap_or(self.newest)),
+        ]);
+        named
+            .chain(indexes)
+            .chain(feeds)
+            .chain(etcd.into_iter().flatten())
+            .chain(own.map(|id| (id, self.newest)))
+            .collect()
     }
 
     /// The sum of all bytes that were removed or replaced and that no read can see any more, about. A

@@ -215,7 +215,7 @@ impl Machine {
         let mut writer =
             Writer::new(view, (&mut self.ledger, self.level), commit_ts, Source::Transaction);
         writes.into_iter().try_for_each(|(key, write)| writer.commit(key, write))?;
-        Ok(writer.batch)
+        writer.finish()
     }
 }
 

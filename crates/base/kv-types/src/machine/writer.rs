@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::counts::end_of;
 use super::derived::{Change, Progress, Span};
+use super::etcd;
 use super::ledger::Ledger;
 use super::view::{ReadView, VersionedWrite, WriteBatch, with_rows};
 use crate::codec;
@@ -60,6 +61,7 @@ pub(super) struct Writer<'a, V> {
     pub(super) commit_ts: Timestamp,
     pub(super) batch: WriteBatch,
     pub(super) level: FormatLevel,
+    pub(super) etcd: etcd::Pending,
     source: Source,
     work_left: u64,
 }
@@ -78,7 +80,14 @@ impl<'a, V: ReadView> Writer<'a, V> {
             Source::Transaction => 4 * WORK_MAX,
             Source::Sweep => u64::MAX,
         };
-        Self { view, ledger, commit_ts, batch: WriteBatch::default(), level, source, work_left }
+        let (batch, etcd) = Default::default();
+        Self { view, ledger, commit_ts, batch, level, etcd, source, work_left }
+    }
+
+    /// Lets the following writes pass, because their limits were checked for all of them together.
+    pub(super) fn lift_limits(&mut self) {
+        self.source = Source::Transaction;
+        self.work_left = u64::MAX;
     }
 
     /// Carries out a request.
@@ -123,6 +132,7 @@ impl<'a, V: ReadView> Writer<'a, V> {
                 }
                 Ok(done(Ok(Output::Ints([is_met, header.is_some()].map(i64::from).into()))))
             }),
+            WriteOp::Etcd { key, write } => Ok(Ok(done(self.run_etcd(key.keyspace, *write)?))),
         }?;
         Ok(result.unwrap_or_else(|error| done(Err(error))))
     }

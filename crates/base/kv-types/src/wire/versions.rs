@@ -113,6 +113,7 @@ impl ClientRequest {
                 | Inspection::ChangedKeys(..)
                 | Inspection::Heads { .. }
                 | Inspection::Patch { .. } => version_of(FormatLevel::BULK_READS),
+                Inspection::Etcd(_) => version_of(FormatLevel::ETCD_HISTORY),
                 Inspection::ReplicaTime(_)
                 | Inspection::ReplicaPage(..)
                 | Inspection::ReplicaCatalog => VERSION_REPLICA_SCANS,

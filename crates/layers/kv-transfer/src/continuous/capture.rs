@@ -53,7 +53,7 @@ pub(crate) async fn capture<S: Handle>(
         basis,
         writer: writer.map_err(Error::Output)?,
         shard_count: answer::map(cluster.store.call(Call::Map).await?).map.shard_count(),
-        omitted: Omitted::at(cluster, header.system(), header.at).await?,
+        omitted: Omitted::at(cluster, [header.system(), header.etcd()], header.at).await?,
         large: BTreeSet::new(),
     };
     for space in header.keyspaces.iter().filter(|space| !space.id.is_eventual()) {

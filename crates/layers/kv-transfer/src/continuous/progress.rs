@@ -8,7 +8,7 @@ use kv_types::id::{ClusterId, KeyspaceId, Timestamp};
 use kv_types::keyspace::{Catalog, DEFAULT_NAME, SYSTEM_NAMES};
 use kv_types::op::{Key, KeyRange, Value, WriteOp};
 use kv_types::values::ErrorKind;
-use kv_types::{codec, lease};
+use kv_types::{codec, lease, revision};
 use serde::{Deserialize, Serialize};
 
 use super::Selection;
@@ -102,8 +102,9 @@ pub(crate) async fn is_loading<S: Handle>(store: &S) -> Result<bool, S::Error> {
 pub async fn abandon<S: Handle>(cluster: &Cluster<S>) -> Result<Vec<String>, Error<S::Error>> {
     let store: &S = &cluster.store;
     let mut names: BTreeSet<String> = seal::sealed_keyspaces(store).await?.into_iter().collect();
-    let system =
-        catalog::keyspaces(store).await?.catalog.named(lease::KEYSPACE).ok().map(|it| it.id);
+    let catalog: Catalog = catalog::keyspaces(store).await?.catalog;
+    let [system, etcd] =
+        [lease::KEYSPACE, revision::KEYSPACE].map(|name| catalog.named(name).ok().map(|it| it.id));
     let mut rest: Option<KeyRange> = system.map(|id| KeyRange::prefix(PROGRESS_PREFIX).within(id));
     while let Some(rows) =
         cluster.list(&mut rest, catalog::timestamp(store).await?, cluster.sizes.page_keys).await?
@@ -114,9 +115,16 @@ pub async fn abandon<S: Handle>(cluster: &Cluster<S>) -> Result<Vec<String>, Err
         for key in rows.into_iter().map(|row| row.key).filter(is_progress) {
             let found = answer::found(store.call(Call::Get { key: key.clone() }).await?);
             let decode = |Value::String(value): Value| codec::decode::<Progress>(&value).ok();
-            names.extend(
-                found.and_then(|found| decode(found.value)).into_iter().flat_map(|it| it.owned),
-            );
+            if let Some(progress) = found.and_then(|found| decode(found.value)) {
+                // The source's clients may come here, with revisions that this cluster must not use again.
+                if let Some(etcd) = etcd.filter(|_| progress.owned.contains(revision::KEYSPACE)) {
+                    let at: Timestamp = progress.at.unwrap_or(progress.until);
+                    // Only the owner of the seal may write.
+                    seal::seal(store, &[revision::KEYSPACE]).await?;
+                    crate::etcd::finish(cluster, etcd, (0, at)).await?;
+                }
+                names.extend(progress.owned);
+            }
             store.call(Call::Write(WriteOp::Delete { key })).await?;
         }
     }

@@ -13,7 +13,7 @@ use kv_task::{Handle, catalog};
 use kv_types::id::{ClusterId, KeyspaceId, Timestamp};
 use kv_types::keyspace::{Catalog, DEFAULT_NAME, KeyspaceChange, SYSTEM_NAMES};
 use kv_types::op::{Expect, Key, KeyRange, Value, WriteOp, WriteResult};
-use kv_types::{codec, lease};
+use kv_types::{codec, lease, revision};
 
 use super::loader::Loader;
 use super::progress::{Progress, progress_key};
@@ -486,6 +486,7 @@ impl<'a, S: Handle> Replay<'a, S> {
         }
         let targets: BTreeMap<String, KeyspaceId> =
             spaces.values().map(|it| (it.name.clone(), ids[&it.id])).collect();
+        crate::etcd::prepare(cluster, targets.get(revision::KEYSPACE).copied(), header).await?;
         if targets != self.progress.targets {
             self.save(|progress| progress.targets = targets).await?;
         }

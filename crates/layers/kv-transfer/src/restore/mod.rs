@@ -247,7 +247,10 @@ impl<'a, S: Handle> Restore<'a, S> {
             }
         }
         self.tables.write(&cluster.store).await?;
+        let source: (i64, Timestamp) = (header.etcd_revision(), header.at);
         if plan.named().iter().any(|space| space.name == revision::KEYSPACE)
+            && !crate::etcd::finish(cluster, id_of::<S>(catalog, revision::KEYSPACE)?, source)
+                .await?
             && let Ok(system) = catalog.named(lease::KEYSPACE)
         {
             // All keys have new revisions, so etcd clients must list them again rather than resume their watches.

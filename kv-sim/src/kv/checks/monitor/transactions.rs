@@ -2,9 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use kv_core::id::{ShardId, Timestamp};
+use kv_core::etcd;
+use kv_core::id::{KeyspaceId, ShardId, Timestamp};
 use kv_core::machine::Command;
-use kv_core::op::Key;
+use kv_core::op::{Key, WriteOp};
 use kv_core::storage::Outcome;
 use kv_core::txn::{AbortReason, Age, Decision, Part, TxnId, TxnOutcome, TxnWrite};
 use kv_core::wire::{ClientReply, ClientRequest, TxnReply};
@@ -47,6 +48,15 @@ impl Transactions {
         outcome: &Outcome,
     ) -> Verdict {
         match (command, outcome) {
+            (Command::Update { op: WriteOp::Etcd { key, write }, .. }, Outcome::Written(_))
+                if write.op.needs_keys() =>
+            {
+                self.check_etcd_free(shard, key.keyspace)?;
+            }
+            (Command::Update { op: WriteOp::Etcd { .. }, .. }, _) => {}
+            (Command::ExpireLeases { keyspace, .. }, _) => {
+                self.check_etcd_free(shard, *keyspace)?
+            }
             (Command::Write { op, .. } | Command::Update { op, .. }, Outcome::Written(_)) => {
                 self.check_free(shard, op.key())?;
             }
@@ -132,6 +142,14 @@ impl Transactions {
 
     fn check_writes(&mut self, shard: ShardId, writes: &[TxnWrite]) -> Verdict {
         writes.iter().try_for_each(|write| self.check_free(shard, &write.target()))
+    }
+
+    /// A request of the etcd API may read or write any of its keys.
+    fn check_etcd_free(&mut self, shard: ShardId, keyspace: KeyspaceId) -> Verdict {
+        let all = etcd::key_range(keyspace, &etcd::ALL);
+        let writes = self.prepared.of(shard).iter().flat_map(|other| &other.part.writes);
+        let held: Option<Key> = writes.map(TxnWrite::target).find(|key| all.contains(key));
+        held.map_or(Ok(()), |key| self.check_free(shard, &key))
     }
 
     /// The locks of a prepared transaction hold through all changes of the leader.

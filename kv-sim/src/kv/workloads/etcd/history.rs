@@ -1,23 +1,31 @@
-//! A watch that resumes after its events have expired.
+//! Old revisions: reading them, compacting them, and resuming a watch after they are gone.
 
 use std::sync::Arc;
+use std::time::Duration;
 
+use kv_core::access::UserId;
 use kv_core::client::Call;
-use kv_core::feed::{Feed, Position, Question};
+use kv_core::etcd::{Op, Retention};
+use kv_core::feed::{Feed, Position};
 use kv_core::id::Timestamp;
-use kv_core::op::KeyRange;
-use kv_core::{revision, ring};
-use kv_etcd::messages::{RangeRequest, WatchCreateRequest, WatchRequest, WatchResponse};
+use kv_core::keyspace::{KeyspaceChange, Setting};
+use kv_core::revision;
+use kv_etcd::messages::{
+    CompactionRequest, RangeRequest, RangeResponse, WatchCreateRequest, WatchRequest, WatchResponse,
+};
 use kv_etcd::{Hub, Peer, Result, Status};
-use kv_task::{Store as _, answer, race};
+use kv_task::{Store as _, race};
 
-use super::{Client, KEYS};
+use super::{Client, KEYS, model};
 use crate::engine::Draw as _;
 
 /// Short enough to end within a run, and long enough for most watchers.
 const RETENTION_MS: u64 = 3_000;
 /// By how much a cancellation may overstate the compaction, so that the client can resume in time.
 const MARGIN_MS: u64 = 1_100;
+
+/// For how long a client waits for that cancellation. Nothing may be compacted yet.
+const PATIENCE: Duration = Duration::from_millis(500);
 
 /// A client that waits only for the cancellation of its watch.
 struct Late {
@@ -40,20 +48,81 @@ impl Peer for Late {
 }
 
 impl Client {
-    pub(super) async fn resume_late(&mut self) -> Result {
-        let (store, keyspace) = (&self.oracle.store, self.oracle.keyspace);
-        if self.rng.chance(200_000) {
+    pub(super) async fn compact(&mut self) -> Result {
+        let revision: i64 = self.oracle.now().await?.max(2);
+        self.session().compact(CompactionRequest { revision }).await?;
+        let request =
+            RangeRequest { key: KEYS.into(), revision: revision - 1, ..Default::default() };
+        let is_readable: bool = self.session().range(request).await.is_ok();
+        self.oracle.require(!is_readable, || {
+            format!("a read before the compacted revision {revision} succeeds")
+        });
+        Ok(())
+    }
+
+    pub(super) async fn read_old(&mut self) -> Result {
+        let now: i64 = self.oracle.now().await?;
+        let age_max: u64 = if self.oracle.counts_writes() {
+            100
+        } else {
+            RETENTION_MS * revision::PER_MILLISECOND
+        };
+        let revision: i64 = (now - self.rng.below(age_max).cast_signed()).max(1);
+        let request = RangeRequest {
+            key: KEYS.into(),
+            range_end: "k0".into(),
+            revision,
+            ..Default::default()
+        };
+        let response =
+            RangeResponse { header: None, ..self.session().range(request.clone()).await? };
+        let expected: RangeResponse =
+            model::range(&self.oracle.state(KEYS, revision).await?, &request);
+        self.oracle.equal("a read of an old revision", &response, &expected);
+        Ok(())
+    }
+
+    /// Lets history end within the run.
+    async fn shorten_history(&mut self) -> Result {
+        let (store, home) = (&self.oracle.store, self.oracle.home);
+        // With counted revisions the oracle needs the feed.
+        if !self.oracle.counts_writes() {
             let mut feed = Feed::default();
             feed.retention_ms = RETENTION_MS;
-            kv_watch::set_feed(store, keyspace, Some(feed)).await?;
+            kv_watch::set_feed(store, home.keyspace, Some(feed)).await?;
+        }
+        if self.rng.chance(300_000) {
+            let settings = vec![Setting::RetentionMs(Some(RETENTION_MS))];
+            store
+                .call(Call::ChangeKeyspace(KeyspaceChange::Alter(
+                    revision::KEYSPACE.into(),
+                    settings,
+                )))
+                .await?;
+        }
+        if let Some(status) = home.status(store).await? {
+            let retention = Retention { bytes_max: 10_000, delay_ms: 500 };
+            let op = Op::Activate { is_counted: status.is_counted, first: 0, retention };
+            _ = home.write(store, UserId::ANONYMOUS, op).await?;
+        }
+        Ok(())
+    }
+
+    pub(super) async fn resume_late(&mut self) -> Result {
+        if self.rng.chance(200_000) {
+            self.shorten_history().await?;
         }
         let create =
             WatchCreateRequest { key: KEYS.into(), start_revision: 1, ..Default::default() };
         let create = Some(WatchRequest { create_request: Some(create), ..Default::default() });
         let mut late = Late { create, compact_revision: 0 };
         let (hub, session) = (Hub::new(Arc::clone(&self.etcd)).await?, self.session());
-        let Err(status) =
-            race(async { Err(hub.run().await) }, session.watch(&hub, &mut late)).await;
+        let gives_up = async {
+            self.oracle.store.sleep(PATIENCE).await;
+            Err(Status::CANCELLED)
+        };
+        let watch = race(session.watch(&hub, &mut late), gives_up);
+        let Err(status) = race(async { Err(hub.run().await) }, watch).await;
         let oldest: i64 = late.compact_revision;
         if oldest == 0 {
             return Err(status);
@@ -64,18 +133,8 @@ impl Client {
         session.range(before).await?;
         let earlier =
             Timestamp::at_millis(revision::timestamp(oldest).millis().saturating_sub(MARGIN_MS));
-        let range = KeyRange::prefix("{e}").within(keyspace);
-        let shard = ring::shard_of(
-            &range.start,
-            answer::map(store.call(Call::Map).await?).map.shard_count(),
-        );
-        let question = Question {
-            range,
-            from: Position::behind(earlier),
-            until: Some(earlier),
-            wants_values: false,
-        };
-        let has_events: bool = store.call(Call::Changes(shard, question.into())).await.is_ok();
+        let has_events: bool = self.oracle.counts_writes()
+            || self.oracle.changes(Position::behind(earlier), earlier).await.is_ok();
         self.oracle.require(!has_events, || {
             format!("a watch is cancelled as compacted at revision {oldest}, although earlier events exist")
         });

@@ -1,15 +1,16 @@
 //! Clients of the etcd API: transactions, paged lists, watches, leases and locks.
 //!
-//! Each response has a revision. Its client reads the stored keys just before and at that revision with plain scans,
+//! Each response has a revision. Its client asks the [`oracle`] for the stored keys just before and at that revision,
 //! and the [`model`] must get from the one state to the other with the same response. Step by step, that replays all
 //! requests in revision order, and needs no guesses about unknown outcomes or expired leases.
 
 mod history;
 mod model;
+mod native;
+mod oracle;
 mod requests;
 mod watcher;
 
-use std::fmt::Debug;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -17,14 +18,13 @@ use bytes::Bytes;
 use kv_core::access::UserId;
 use kv_core::client::Call;
 use kv_core::id::KeyspaceId;
-use kv_core::op::{Found, KeyRange, PageLimit, Row, Value};
-use kv_core::revision::{self, Header};
+use kv_core::revision;
 use kv_etcd::messages::{
-    CampaignRequest, CompactionRequest, KeyValue, Lease, LeaseGrantRequest, LeaseTimeToLiveRequest,
-    PutRequest, RangeRequest, RangeResponse, ResponseHeader, TxnRequest, TxnResponse,
-    WatchCreateRequest, WatchRequest,
+    CampaignRequest, Lease, LeaseGrantRequest, LeaseTimeToLiveRequest, PutRequest, RangeRequest,
+    RangeResponse, ResponseHeader, TxnRequest, TxnResponse, WatchCreateRequest,
 };
 use kv_etcd::{Hub, Limits, Memory, Replica, Result, Session, Status};
+use kv_task::etcd::Home;
 use kv_task::{Store as _, answer, catalog, join_all, race};
 use kv_watch::Leases;
 
@@ -35,6 +35,7 @@ use crate::kv::clients::client::Share;
 use crate::kv::clients::workload::{History, Workload, crashing};
 use crate::scenario::{Scenario, WorkloadKind};
 use model::State;
+use oracle::Oracle;
 use requests::Requests;
 use watcher::Watcher;
 
@@ -80,26 +81,45 @@ impl Workload for Etcd {
 }
 
 async fn run(kind: Etcd, store: Store, scenario: Scenario, share: Share, rng: Rng) {
-    let (etcd, leases, keyspace) = loop {
-        match open(&store, share.client).await {
+    let (etcd, leases, oracle) = loop {
+        match Box::pin(open(&store, kind, share.client)).await {
             Ok(opened) => break opened,
             Err(_) => store.sleep(Duration::from_millis(100)).await,
         }
     };
-    let (oracle, key_count, is_reaper) =
-        (Oracle { store: store.clone(), keyspace }, scenario.workload.keys, share.client == 0);
-    let mut client = Client { oracle, etcd, rng, share, key_count, recent: State::new(), lease: 0 };
+    let (keyspace, key_count, is_reaper) =
+        (oracle.home.keyspace, scenario.workload.keys, share.client == 0);
+    let mut client = Client {
+        oracle,
+        etcd,
+        leases: leases.clone(),
+        rng,
+        share,
+        key_count,
+        recent: State::new(),
+        lease: 0,
+    };
     let reaper = || async {
-        if is_reaper { match leases.reap().await {} } else { std::future::pending().await }
+        if !is_reaper {
+            return std::future::pending().await;
+        }
+        match race(leases.reap(), kv_etcd::reap_linked_leases(&leases, || Some(keyspace))).await {}
     };
     while store.until_crash(race(client.work(kind), reaper())).await.is_none() {}
+    if is_reaper {
+        race(client.await_expiry(), reaper()).await;
+    }
     tasks::finish(&store, &scenario, client.share).await;
 }
 
 async fn open(
     store: &Store,
+    kind: Etcd,
     member: u64,
-) -> Result<(Arc<kv_etcd::Etcd<Store>>, Leases<Store>, KeyspaceId)> {
+) -> Result<(Arc<kv_etcd::Etcd<Store>>, Leases<Store>, Oracle)> {
+    if kind == Etcd::Bursts {
+        native::choose_clock(store).await?;
+    }
     let etcd = kv_etcd::Etcd::open(store.clone(), member, Memory::new(4 << 20)).await?;
     let keyspace: KeyspaceId = catalog::keyspaces(store)
         .await?
@@ -107,85 +127,23 @@ async fn open(
         .named(revision::KEYSPACE)
         .or(Err(Status::RESET))?
         .id;
-    Ok((etcd, Leases::open(store.clone()).await?, keyspace))
+    let oracle =
+        Oracle::open(store.clone(), Home::find(store, keyspace).await?, etcd.counts_writes())
+            .await?;
+    if member == 0 && kind == Etcd::Mixed && !oracle.counts_writes() {
+        native::fill(&oracle).await?;
+    }
+    Ok((etcd, Leases::open(store.clone()).await?, oracle))
 }
 
 fn revision_of(header: Option<&ResponseHeader>) -> i64 {
     header.map_or(0, |header| header.revision)
 }
 
-/// The truth, as plain reads show it.
-struct Oracle {
-    store: Store,
-    keyspace: KeyspaceId,
-}
-
-impl Oracle {
-    async fn now(&self) -> Result<i64> {
-        Ok(revision::of(tasks::timestamp(&self.store).await?))
-    }
-
-    async fn state(&self, prefix: &str, revision: i64) -> Result<State> {
-        let (mut state, mut rest) =
-            (State::new(), Some(KeyRange::prefix(format!("{{e}}{prefix}")).within(self.keyspace)));
-        while let Some(range) = rest {
-            let scan = Call::ScanAt {
-                range: range.clone(),
-                at: revision::timestamp(revision),
-                limit: PageLimit::MAX,
-            };
-            let page = answer::page(self.store.call(scan).await?);
-            for Row { key, found: Found { version, value: Value::String(bytes) } } in page.rows {
-                let (Header { create_revision, write_count, lease }, value) =
-                    Header::decode(version, bytes);
-                let (key, mod_revision): (Bytes, i64) =
-                    (key.bytes.slice(3..), revision::of(version));
-                state.insert(
-                    key.clone(),
-                    KeyValue {
-                        key,
-                        create_revision,
-                        mod_revision,
-                        version: write_count,
-                        value,
-                        lease,
-                    },
-                );
-            }
-            rest = page.next.map(|start| KeyRange { start, ..range });
-        }
-        Ok(state)
-    }
-
-    fn require(&self, holds: bool, mistake: impl FnOnce() -> String) {
-        tasks::judge(&self.store, CHECK, None, (!holds).then(mistake));
-    }
-
-    fn equal<T: PartialEq + Debug>(&self, what: &str, found: &T, expected: &T) {
-        self.require(found == expected, || {
-            let [found, expected] = [found, expected]
-                .map(|it| crate::engine::readable(&format!("{it:?}").replace('.', "")));
-            let same: usize =
-                found.bytes().zip(expected.bytes()).take_while(|(one, other)| one == other).count();
-            // The excerpts must reach the difference.
-            let from: usize =
-                found[..same].rfind("key value").unwrap_or(0).max(same.saturating_sub(60));
-            format!(
-                "{what} has `{:.90}` where the model has `{:.90}`",
-                &found[from..],
-                &expected[from..]
-            )
-        });
-    }
-
-    fn prove(&self, proof: Proof) {
-        tasks::judge(&self.store, CHECK, Some(proof), None);
-    }
-}
-
 struct Client {
     oracle: Oracle,
     etcd: Arc<kv_etcd::Etcd<Store>>,
+    leases: Leases<Store>,
     rng: Rng,
     share: Share,
     key_count: u64,
@@ -214,6 +172,9 @@ impl Client {
                 9 if self.rng.chance(200_000) => Box::pin(self.compact()).await,
                 10 => Box::pin(self.read_replica()).await,
                 11 => Box::pin(self.resume_late()).await,
+                12 => Box::pin(self.read_old()).await,
+                13..15 => Box::pin(self.write_natively()).await,
+                15 => Box::pin(self.use_native_lease()).await,
                 _ => Box::pin(self.transact()).await,
             };
         }
@@ -243,11 +204,17 @@ impl Client {
             }
         };
         let revision: i64 = revision_of(response.header.as_ref());
-        let is_timely: bool = began < revision && revision < oracle.now().await?;
+        // A counted revision stays the same without a write.
+        let has_written: bool = model::has_written(&response);
+        let is_timely: bool =
+            began + i64::from(has_written) <= revision && revision <= oracle.now().await?;
         oracle.require(is_timely, || {
             format!("revision {revision} is not from the time of its request")
         });
-        let before: State = oracle.state(KEYS, revision - 1).await?;
+        let before: State = oracle.state(KEYS, revision - i64::from(has_written)).await?;
+        oracle.require(before.values().all(|kv| kv.value != value), || {
+            "a transaction has run twice".into()
+        });
         self.recent = before.clone();
         model::remove_headers(&mut response);
         oracle.equal(
@@ -332,17 +299,15 @@ impl Client {
         let (hub, session, prev_kv) =
             (Hub::new(Arc::clone(&self.etcd)).await?, self.session(), self.rng.chance(700_000));
         let (key, range_end, start_revision) = (KEYS.into(), "k0".into(), revision + 1);
-        let create_request = Some(WatchCreateRequest {
-            key,
-            range_end,
-            start_revision,
-            prev_kv,
-            ..Default::default()
-        });
+        let watch =
+            WatchCreateRequest { key, range_end, start_revision, prev_kv, ..Default::default() };
+        // This one never has an event. It lies among the keys of the other one in the hub's index.
+        let quiet = WatchCreateRequest { key: format!("{KEYS}0-").into(), ..Default::default() };
         let mut watcher = Watcher {
             oracle: &self.oracle,
-            create: Some(WatchRequest { create_request, ..WatchRequest::default() }),
+            creates: vec![quiet, watch],
             has_previous: prev_kv,
+            start_revision,
             view,
             revision,
             next_request_at: self.oracle.store.now(),
@@ -367,19 +332,6 @@ impl Client {
         let state: State =
             self.oracle.state(KEYS, revision_of(response.header.take().as_ref())).await?;
         self.oracle.equal("a read without a quorum", &response, &model::range(&state, &request));
-        Ok(())
-    }
-
-    async fn compact(&self) -> Result {
-        let revision: i64 = self.oracle.now().await?;
-        self.session().compact(CompactionRequest { revision }).await?;
-        let read = self
-            .session()
-            .range(RangeRequest { key: KEYS.into(), revision: revision - 1, ..Default::default() })
-            .await;
-        self.oracle.require(read.is_err(), || {
-            format!("a read before the compacted revision {revision} succeeds")
-        });
         Ok(())
     }
 
@@ -409,6 +361,29 @@ impl Client {
             self.oracle.prove(Proof::Renewal);
         }
         Ok(())
+    }
+
+    /// In the end nobody renews a lease, so all their keys must go.
+    async fn await_expiry(&self) {
+        const ATTEMPTS: u32 = 30;
+        let leased = || async {
+            let state: State = self.oracle.state("", self.oracle.now().await?).await?;
+            Ok::<_, Status>(state.into_values().find(|kv| kv.lease != 0))
+        };
+        let mut attempts: u32 = 0;
+        loop {
+            match leased().await {
+                Ok(None) => return,
+                Ok(Some(kv)) if attempts == ATTEMPTS => {
+                    return self
+                        .oracle
+                        .require(false, || format!("a key has outlived its lease {:x}", kv.lease));
+                }
+                Ok(Some(_)) => attempts += 1,
+                Err(_) => {}
+            }
+            self.oracle.store.sleep(TTL / 2).await;
+        }
     }
 
     async fn lock(&mut self) -> Result {

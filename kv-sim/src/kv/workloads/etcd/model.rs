@@ -109,3 +109,11 @@ pub(super) fn remove_headers(txn: &mut TxnResponse) {
         op.response_txn.iter_mut().for_each(remove_headers);
     }
 }
+
+pub(super) fn has_written(txn: &TxnResponse) -> bool {
+    txn.responses.iter().any(|op| {
+        op.response_put.is_some()
+            || op.response_delete_range.as_ref().is_some_and(|delete| delete.deleted > 0)
+            || op.response_txn.as_ref().is_some_and(has_written)
+    })
+}

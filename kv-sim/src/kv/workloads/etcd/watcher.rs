@@ -3,7 +3,9 @@
 use std::time::Duration;
 
 use kv_core::time::Instant;
-use kv_etcd::messages::{Empty, KeyValue, WatchRequest, WatchResponse, event_type};
+use kv_etcd::messages::{
+    Empty, KeyValue, WatchCreateRequest, WatchRequest, WatchResponse, event_type,
+};
 use kv_etcd::{Peer, Result, Status};
 use kv_task::Store as _;
 
@@ -13,8 +15,9 @@ use crate::kv::clients::tasks::Proof;
 
 pub(super) struct Watcher<'a> {
     pub(super) oracle: &'a Oracle,
-    pub(super) create: Option<WatchRequest>,
+    pub(super) creates: Vec<WatchCreateRequest>,
     pub(super) has_previous: bool,
+    pub(super) start_revision: i64,
     pub(super) view: State,
     /// The revision up to which the stream has claimed to be complete.
     pub(super) revision: i64,
@@ -27,8 +30,8 @@ pub(super) struct Watcher<'a> {
 
 impl Peer for Watcher<'_> {
     async fn receive(&mut self) -> Result<WatchRequest> {
-        if let Some(create) = self.create.take() {
-            return Ok(create);
+        if let create_request @ Some(_) = self.creates.pop() {
+            return Ok(WatchRequest { create_request, ..WatchRequest::default() });
         }
         let store = &self.oracle.store;
         store.sleep(self.next_request_at.saturating_since(store.now())).await;
@@ -49,6 +52,12 @@ impl Peer for Watcher<'_> {
                 format!("the event of {:?} is repeated or late", kv.key)
             });
             least = kv.mod_revision;
+            // As in etcd, a watch that starts at the compacted revision cannot see the values before it.
+            let mut has_previous: bool = self.has_previous;
+            if has_previous && event.prev_kv.is_none() && least == self.start_revision {
+                let status = self.oracle.home.status(&self.oracle.store).await?;
+                has_previous = status.is_none_or(|status| status.compacted < least);
+            }
             let previous: Option<KeyValue> = match event.kind {
                 event_type::PUT => self.view.insert(kv.key.clone(), kv),
                 _ => self.view.remove(&kv.key),
@@ -56,7 +65,7 @@ impl Peer for Watcher<'_> {
             self.oracle.equal(
                 "the previous value of an event",
                 &event.prev_kv,
-                &previous.filter(|_| self.has_previous),
+                &previous.filter(|_| has_previous),
             );
         }
         let revision: i64 = revision_of(response.header.as_ref());

@@ -235,7 +235,9 @@ impl Tenant {
                     }
                     draft.overwrite(&key, Some(value.clone()));
                 }
-                WriteOp::Revise { .. } => unreachable!("the workload `etcd` has these"),
+                WriteOp::Revise { .. } | WriteOp::Etcd { .. } => {
+                    unreachable!("the workload `etcd` has these")
+                }
                 WriteOp::Update { op, .. } => return Ok(text(Some(draft.run(&key, op)?))),
             }
             Ok(Vec::new())

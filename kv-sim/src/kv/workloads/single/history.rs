@@ -213,7 +213,7 @@ fn micro_operation(call: &Call, answer: Option<&Answer>) -> MicroOp {
         _ => {}
     }
     match op {
-        WriteOp::Update { .. } | WriteOp::Revise { .. } => {
+        WriteOp::Update { .. } | WriteOp::Revise { .. } | WriteOp::Etcd { .. } => {
             unreachable!("these keys hold plain strings")
         }
         WriteOp::Put { key, value } => {

@@ -165,7 +165,7 @@ impl Program {
 }
 
 /// One run of `kv restore`, but with `--only` and `--into` for several keyspaces.
-async fn restore(
+pub(super) async fn restore(
     tool: Cluster<Tool>,
     (files, path): (&Directory, &Path),
     names: &[[String; 2]],

@@ -7,6 +7,7 @@
 mod backups;
 mod bucket;
 mod careless;
+mod etcd;
 mod imports;
 mod model;
 mod recovery;
@@ -47,16 +48,21 @@ const PAUSE: Duration = Duration::from_millis(100);
 type Result<T = (), E = CallError> = std::result::Result<T, E>;
 type Failure = Error<CallError>;
 
-/// The workloads `transfer` and [`recovery`].
+/// The workloads `transfer`, [`recovery`] and [`etcd-restores`](etcd).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Transfer {
     Manual,
     Recovery,
+    Etcd,
 }
 
 impl Workload for Transfer {
     fn kind(&self) -> WorkloadKind {
-        let name: &str = if *self == Self::Manual { "transfer" } else { "recovery" };
+        let name: &str = match self {
+            Self::Manual => "transfer",
+            Self::Recovery => "recovery",
+            Self::Etcd => "etcd-restores",
+        };
         WorkloadKind { rate_per_client: Some(5.0), ..crashing(name, 12) }
     }
 
@@ -84,7 +90,9 @@ impl Workload for Transfer {
     }
 
     fn history(&self, _scenario: &Scenario) -> Box<dyn History> {
-        if *self == Self::Recovery {
+        if *self == Self::Etcd {
+            return Recorder::of(&[(etcd::CHECK, &[Proof::Restore])]);
+        } else if *self == Self::Recovery {
             return Recorder::of(&[
                 (recovery::CHECK, &[Proof::Restore]),
                 (recovery::UNDELETE_CHECK, &[Proof::Undelete]),
@@ -108,6 +116,7 @@ impl Program {
     async fn run(mut self, kind: Transfer, share: Share) {
         _ = match (kind, share.client) {
             (Transfer::Manual, 0) => self.operate().await,
+            (Transfer::Etcd, 0) => self.restore_etcd_repeatedly().await,
             (Transfer::Recovery, 0) => self.recover().await,
             (Transfer::Recovery, client) if client % 2 == 0 => self.write(BANK).await,
             _ => self.write(BUSY).await,

@@ -127,7 +127,7 @@ impl State {
 
     fn write(&mut self, version: Timestamp, op: WriteOp) -> WriteResult {
         match op {
-            WriteOp::Update { .. } | WriteOp::Revise { .. } => {
+            WriteOp::Update { .. } | WriteOp::Revise { .. } | WriteOp::Etcd { .. } => {
                 unreachable!("these keys hold plain strings")
             }
             WriteOp::Put { key, value } => {

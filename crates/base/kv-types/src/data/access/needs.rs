@@ -7,6 +7,7 @@ use bytes::Bytes;
 
 use super::audit::{Names, keyspace_name};
 use super::{Access, AccessChange, Caller, Login, Right, UserId, is_within};
+use crate::etcd::{self, Query, Step};
 use crate::eventual::{self, Subject};
 use crate::feed::Feed;
 use crate::id::{KeyspaceId, SessionId};
@@ -62,6 +63,18 @@ impl Access {
         Judge { access: self, caller, login, schema, names }.request(request)
     }
 
+    /// Writes the caller's user and permissions into a request of the etcd API, because only apply knows which keys a
+    /// lease has.
+    #[doc(hidden)]
+    pub fn identify_actor(&self, caller: Caller, request: &mut ClientRequest) {
+        if let ClientRequest::Write { op: WriteOp::Etcd { key, write }, .. } = request
+            && let Some(login) = caller.login().filter(|login| !self.is_admin(*login))
+        {
+            let writable = self.prefixes(login, Right::Write, key.keyspace).cloned().collect();
+            write.actor = etcd::Actor { user: login.user, writable: Some(writable) };
+        }
+    }
+
     /// The refusal for a login that lacks something, such as "write access to 'a'".
     pub fn refusal(&self, login: Login, lacking: &str) -> Refusal {
         match self.user(login) {
@@ -90,7 +103,11 @@ fn is_part_of_backup(request: &ClientRequest) -> bool {
         return !matches!(subject, Subject::Key { action, .. } if action.is_update());
     }
     if let ClientRequest::Inspect { inspection, .. } = request {
-        return matches!(**inspection, Inspection::Elements(..));
+        return matches!(
+            **inspection,
+            Inspection::Elements(..)
+                | Inspection::Etcd(etcd::Read { query: Query::Attached(..), .. })
+        );
     }
     // The node rejects an update in `Run`.
     matches!(
@@ -149,8 +166,10 @@ impl Judge<'_> {
                 Inspection::RandomFields { key, .. } | Inspection::Patch { key, .. } => {
                     self.key(Right::Read, key)
                 }
-                Inspection::ReplicaCatalog => self.admitted(),
-                Inspection::KeyCount(_)
+                Inspection::ReplicaCatalog
+                | Inspection::Etcd(etcd::Read { query: Query::Status(_), .. }) => self.admitted(),
+                Inspection::Etcd(_)
+                | Inspection::KeyCount(_)
                 | Inspection::KeyAt(..)
                 | Inspection::StringCount(_)
                 | Inspection::ReplicaTime(_)
@@ -351,7 +370,48 @@ impl Judge<'_> {
             let has_grant: bool = self.access.grants(self.login).next().is_some();
             return self.ensure(has_grant, || "read access to at least one key".into());
         }
+        if let WriteOp::Etcd { key, write } = op {
+            return self.etcd(key, &write.op);
+        }
         self.key(Right::Write, op.key())
+    }
+
+    /// Both branches of a transaction are checked, as in etcd.
+    fn etcd(&self, tag: &Key, op: &etcd::Op) -> Verdict {
+        let covers = |right: Right, keys: &etcd::Keys| {
+            let range: KeyRange = etcd::key_range(tag.keyspace, keys);
+            self.ensure(self.access.covers(self.login, right, &range), || {
+                format!("{right} access to the whole range from {}", self.shown(&range.start))
+            })
+        };
+        let step = |step: &Step| match step {
+            Step::If { compares, .. } => {
+                compares.iter().try_for_each(|compare| covers(Right::Read, &compare.keys))
+            }
+            Step::Put(put) if put.imported.is_some() => self.key(Right::Admin, tag),
+            Step::Put(put) => self.key(Right::Write, &Key { bytes: put.key.clone(), ..*tag }),
+            Step::Delete { keys, .. } => covers(Right::Write, keys),
+            Step::Read(_) => Ok(()),
+        };
+        let writes_some = || {
+            let may: bool = self.access.grants(self.login).any(|it| it.right >= Right::Write);
+            self.ensure(may, || "write access to at least one key".into())
+        };
+        match op {
+            etcd::Op::Txn { steps, .. } => {
+                writes_some()?;
+                steps.iter().try_for_each(step)
+            }
+            etcd::Op::Compact(_) => self.key(Right::Write, tag),
+            etcd::Op::TimeToLive(_) => self.admitted(),
+            etcd::Op::Grant { replaces: false, .. } | etcd::Op::Renew(_) | etcd::Op::Revoke(_) => {
+                writes_some()
+            }
+            etcd::Op::Activate { .. }
+            | etcd::Op::Grant { replaces: true, .. }
+            | etcd::Op::Link(_)
+            | etcd::Op::Unlink(_) => self.key(Right::Admin, tag),
+        }
     }
 
     /// Steps before the commit only lock and read, also where they try an update.

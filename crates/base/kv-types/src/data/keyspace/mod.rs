@@ -73,6 +73,10 @@ impl KeyspaceId {
     pub const GARBAGE: Self = Self(Self::DUE.0 + 1);
     /// Results that are too large for the session table.
     pub const RESULTS: Self = Self(Self::DUE.0 + 2);
+    /// The history and the leases of the etcd API.
+    pub const ETCD_HISTORY: Self = Self(Self::DUE.0 + 3);
+    /// A row for each etcd key that has a lease.
+    pub const ETCD_ATTACHED: Self = Self(Self::DUE.0 + 4);
 
     /// Returns whether clients may have keys here.
     pub const fn is_of_clients(self) -> bool {

@@ -36,7 +36,13 @@ impl Catalog {
         check_owner(self.seal_of_key(key), session.opened_ts.0)
     }
 
-    /// The same for the client of a write to an eventual keyspace.
+    /// Returns whether a keyspace is being restored.
+    #[doc(hidden)]
+    pub fn is_restoring(&self, id: KeyspaceId) -> bool {
+        self.get(id).is_some_and(|keyspace| self.seal_of(keyspace).is_some())
+    }
+
+    /// Like [`Catalog::check_unsealed`], for the client of a write to an eventual keyspace.
     #[doc(hidden)]
     pub fn check_unsealed_eventual(
         &self,

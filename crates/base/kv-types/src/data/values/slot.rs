@@ -514,6 +514,11 @@ impl<'a> Slot<'a> {
         }
     }
 
+    /// Keeps a new value from getting its keyspace's default TTL.
+    pub(crate) fn skip_default_ttl(&mut self) {
+        self.is_fresh = false;
+    }
+
     /// Dates a new attachment of a key that has changed, or drops one that does not outlast the change.
     pub(crate) fn settle_attachment(&mut self, commit_ts: Timestamp, is_sweep: bool) {
         let Some(Attachment { at, is_sticky }) = self.attachment else { return };

@@ -738,6 +738,22 @@ declare_mutants! {
     EtcdLeaseExpiresEarly = "etcd-lease-expires-early",
     /// An etcd lock is granted when the previous waiter leaves, although an earlier one still holds it.
     EtcdLockSkipsHolder = "etcd-lock-skips-holder",
+    /// An etcd transaction does not wait for transactions that have locked or prepared its keys.
+    EtcdWritePassesLocks = "etcd-write-passes-locks",
+    /// A native write of an etcd key is missing from watches.
+    DirectWriteWithoutEvent = "direct-write-without-event",
+    /// A retried etcd transaction runs again, and takes a second revision.
+    EtcdRetryRunsAgain = "etcd-retry-runs-again",
+    /// An etcd transaction that fails keeps the writes before the error.
+    EtcdFailedTxnKeepsPut = "etcd-failed-txn-keeps-put",
+    /// Compaction removes the version that a key has at the compaction point.
+    EtcdSweepRemovesKeptVersion = "etcd-sweep-removes-kept-version",
+    /// An etcd lease expires at its old deadline although it was renewed.
+    EtcdRenewalIgnored = "etcd-renewal-ignored",
+    /// An entry ends its search for expired etcd leases with a page, which differs between replicas.
+    EtcdWorkCountedByPages = "etcd-work-counted-by-pages",
+    /// An upgrade leaves an existing etcd key out of the history.
+    EtcdOldKeySkipped = "etcd-old-key-skipped",
 
     // Transactions under contention.
     /// A wait that its coordinator has not confirmed closes a cycle on one node.
