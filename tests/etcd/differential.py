@@ -1,6 +1,6 @@
 """Sends the same generated requests to a real etcd 3.5 and to our nodes, and compares responses and watch events.
 
-etcd's revisions count writes, while ours have gaps. Each of ours is therefore compared by its rank among our writes.
+Revisions and the order of events must be exactly the same.
 """
 
 import json
@@ -8,8 +8,6 @@ import os
 import queue
 import threading
 import time
-from base64 import b64decode
-from bisect import bisect_right
 from collections import Counter, defaultdict
 from collections.abc import Callable
 from typing import Any
@@ -31,17 +29,6 @@ PATHS = {
 
 def as_json(message: Message, camel_case: bool = False) -> Fields:
     return dict(MessageToDict(message, preserving_proto_field_name=not camel_case))
-
-
-def map_revisions(value: Any, convert: Callable[[str, int], object]) -> Any:
-    if isinstance(value, list):
-        return [map_revisions(item, convert) for item in value]
-    if not isinstance(value, dict):
-        return value
-    return {
-        name: type(item)(convert(name, int(item))) if name.endswith("revision") else map_revisions(item, convert)
-        for name, item in value.items()
-    }
 
 
 def comparable(value: Any) -> Any:
@@ -140,67 +127,38 @@ class Comparison:
         self.random = Generator(seed)
         self.counts: Counter[str] = Counter()
         self.errors: Counter[str] = Counter()
-        first, ours = (server.grpc.call("Put", key=b"c").header.revision for server in (etcd, nodes[0]))
-        etcd.grpc.call("Compact", revision=first)
-        nodes[0].grpc.call("Compact", revision=ours)
-        self.random.first = self.random.compacted = self.random.newest = first
+        self.random.first = self.random.newest = 1
+        self.random.compacted = 0
         self.random.stored = {}
-        self.writes = [ours]  # Our revision for each of etcd's, from `first` on.
-        self.reads: dict[int, int] = {}  # The latest revision that a header of ours has shown, by rank.
         self.open: dict[int, Fields] = {}
 
-    def ours(self, name: str, revision: int) -> int:
-        if revision <= 0 or revision == FUTURE:
-            return revision
-        if revision > self.random.newest:
-            return self.reads[self.random.newest] + 1
-        return int(self.writes[revision - self.random.first])
-
-    def rank(self, name: str, revision: int) -> object:
-        index = bisect_right(self.writes, revision) - 1
-        # Only a header may lie between two writes.
-        if index < 0 or revision >= 2**53 or (name != "revision" and self.writes[index] != revision):
-            return f"{revision}, which no write has"
-        return self.random.first + index
-
     def agree(self, what: object, expected: Any, actual: Any) -> None:
-        expected, actual = comparable(expected), comparable(map_revisions(actual, self.rank))
+        expected, actual = comparable(expected), comparable(actual)
         assert actual == expected, (
             f"seed {self.seed}, request {self.counts['requests']}, compacted at {self.random.compacted}: {what}\n"
             f"etcd: {json.dumps(expected, sort_keys=True)}\nours: {json.dumps(actual, sort_keys=True)}"
         )
 
     def agree_on_events(self, what: object, expected: list[Fields], actual: list[Fields]) -> None:
-        # An intended difference: we order the events of one revision by key, and etcd by operation.
-        expected = sorted(expected, key=lambda event: (int(event["kv"]["mod_revision"]), b64decode(event["kv"]["key"])))
         for pair in zip([*expected, None], [*actual, None]):
             self.agree(what, *pair)
         self.counts["watch events"] += len(expected)
 
     def send(self, method: str, fields: Fields) -> Fields:
         encoding = self.random.choices(["gRPC", "JSON", "camelCase"], [90, 8, 2])[0]
-        translated = map_revisions(fields, self.ours)
-        if method == "Range" and fields.get("revision") in self.reads and self.random.chance(0.5):
-            translated["revision"] = self.reads[fields["revision"]]
         expected = self.etcd.ask(method, fields, encoding)
         if "message" in expected:
             expected.setdefault("error", expected["message"])  # Debian's build omits this copy, which clients read.
-        actual = self.random.choice(self.nodes).ask(method, translated, encoding)
-        theirs, ours = (int(response.get("header", {}).get("revision", 0)) for response in (expected, actual))
-        if theirs > self.random.newest and ours:
-            assert ours > self.reads.get(self.random.newest, 0), f"{method} {fields} reused the revision {ours}"
-            self.note_write(theirs, ours)
-        self.agree((encoding, method, fields), expected, actual)
-        if ours:
-            self.reads[theirs] = max(ours, self.reads.get(theirs, 0))
+        self.agree((encoding, method, fields), expected, self.random.choice(self.nodes).ask(method, fields, encoding))
+        if (revision := int(expected.get("header", {}).get("revision", 0))) > self.random.newest:
+            self.note_write(revision)
         self.counts.update({"requests": 1, "as JSON": int(encoding != "gRPC")})
         if "error" in expected:
             self.errors[expected["error"]] += 1
         return expected
 
-    def note_write(self, theirs: int, ours: int) -> None:
-        self.writes.append(ours)
-        self.random.newest = theirs
+    def note_write(self, revision: int) -> None:
+        self.random.newest = revision
         self.random.stored = {
             kv.key: {field.name: value for field, value in kv.ListFields()}
             for kv in self.etcd.grpc.call("Range", **EVERYTHING).kvs
@@ -211,7 +169,7 @@ class Comparison:
         # etcd sends no more progress on a stream that has had a compacted watch.
         streams = (Watches(self.etcd), Watches(self.random.choice(self.nodes))) if is_compacted else self.watches
         created = streams[0].create(fields)
-        self.agree(("Watch", fields), created, streams[1].create(map_revisions(fields, self.ours)))
+        self.agree(("Watch", fields), created, streams[1].create(fields))
         self.counts.update(["requests", "watches"])
         if is_compacted:
             if "canceled" not in created:
@@ -227,7 +185,7 @@ class Comparison:
         # etcd ignores a progress request while a watch lags or starts in the future. We must answer the first one.
         self.send("Put", {"key": b"c"})
         self.watches[0].catch_up(self.random.newest, 0.03)
-        self.watches[1].catch_up(self.writes[-1], PATIENCE)
+        self.watches[1].catch_up(self.random.newest, PATIENCE)
         for watch, fields in self.open.items():
             self.agree_on_events(("events", fields), *(watches.received.pop(watch, []) for watches in self.watches))
         assert not self.watches[1].received, f"events for no watch: {self.watches[1].received}"
@@ -258,8 +216,8 @@ class Comparison:
         for watches in self.watches:
             watches.stream.close()
         first = max(self.random.compacted + 1, self.random.newest - 10)
-        replayed = self.nodes[0].replay(self.ours("", first), self.writes[-1])
-        self.agree_on_events("JSON watch", self.etcd.replay(first, self.random.newest), replayed)
+        replayed = (server.replay(first, self.random.newest) for server in (self.etcd, self.nodes[0]))
+        self.agree_on_events("JSON watch", *replayed)
 
 
 def check_stricter_duplicates(client: Grpc) -> None:
@@ -280,4 +238,5 @@ if __name__ == "__main__":
             comparison.round(250)
         check_stricter_duplicates(cluster.client())
         print("agrees with etcd:", ", ".join(f"{count} {what}" for what, count in comparison.counts.items()))
-        print(f"{len(comparison.writes)} writes, {comparison.errors.total()} errors of {len(comparison.errors)} kinds")
+        errors = comparison.errors
+        print(f"{comparison.random.newest} revisions, {errors.total()} errors of {len(errors)} kinds")

@@ -1,4 +1,4 @@
-"""Random requests, valid and invalid. Their revisions are those of the real etcd."""
+"""Random requests, valid and invalid."""
 
 import random
 from collections.abc import Iterator

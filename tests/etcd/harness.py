@@ -21,6 +21,7 @@ from wire import PATIENCE, Grpc
 T = TypeVar("T")
 HERE = Path(__file__).resolve().parent
 SERVERS = (HERE.parents[1] / "target/servers").resolve()
+RELEASED = f"{HERE.parents[1]}/target/releases/bb86937/bin/"  # The programs of 0.4.0.
 PASSWORD = "a:long-password"
 cleanup = ExitStack()
 
@@ -113,21 +114,38 @@ def new_host() -> str:
     return f"127.{random.randrange(80, 250)}.{random.randrange(256)}.{random.randrange(1, 255)}"
 
 
+class Etcd:
+    """A real etcd cluster. Unless it is `durable`, it does not sync."""
+
+    def __init__(self, size: int = 1, durable: bool = False) -> None:
+        hosts = [new_host() for _ in range(size)]
+        members = ",".join(f"{host}=http://{host}:2380" for host in hosts)
+        self.addresses = [f"{host}:2379" for host in hosts]
+        self.nodes = [
+            spawn("etcd", f"""etcd --name {host} --data-dir {host} --unsafe-no-fsync={not durable} --log-level error
+                --listen-client-urls http://{host}:2379 --advertise-client-urls http://{host}:2379
+                --listen-peer-urls http://{host}:2380 --initial-advertise-peer-urls http://{host}:2380
+                --initial-cluster {members}""")
+            for host in hosts
+        ]
+        until("etcd", lambda: self.client().call("Range", key=b"ready"))
+
+    def client(self, node: int = 0) -> Grpc:
+        return Grpc(self.addresses[node])
+
+
 def start_etcd() -> str:
-    host = new_host()
-    client, peer = f"http://{host}:2379", f"http://{host}:2380"
-    spawn("etcd", f"""etcd --data-dir {host} --unsafe-no-fsync --log-level error --initial-cluster default={peer}
-        --listen-client-urls {client} --advertise-client-urls {client}
-        --listen-peer-urls {peer} --initial-advertise-peer-urls {peer}""")
-    until("etcd", lambda: Grpc(f"{host}:2379").call("Range", key=b"ready"))
-    return f"{host}:2379"
+    return Etcd().addresses[0]
 
 
 class Cluster:
     """Running nodes. With TLS, the administrator `root` has a password and a certificate."""
 
-    def __init__(self, size: int, tls: bool = False, options: str = "", untouched: bool = False) -> None:
-        """An `untouched` cluster gets no etcd request, so it has no keyspace yet."""
+    def __init__(
+        self, size: int, tls: bool = False, options: str = "", untouched: bool = False, programs: str = ""
+    ) -> None:
+        """An `untouched` cluster gets no etcd request, so it has no keyspace yet. `programs` may be `RELEASED`."""
+        self.programs = programs
         self.hosts = [new_host() for _ in range(size)]
         self.addresses = [f"{host}:2379" for host in self.hosts]
         self.urls = [f"{'https' if tls else 'http'}://{address}" for address in self.addresses]
@@ -139,18 +157,31 @@ class Cluster:
         if tls:
             run("kv-node tls issue --user root")
             self.kv("user add root --role admin", PASSWORD, certificate=self.hosts[0])
-        if not untouched:
+        if untouched:
+            until("the port", lambda: self.client().call("MemberList").members)
+        else:
             self.await_service()
 
     def spawn(self, host: str) -> subprocess.Popen[bytes]:
-        return spawn(host, f"""kv-node start --founders {self.founders} --listen {host}:7101 --admin {host}:7100
-            --etcd {host}:2379 --data-dir {host} --shards 4 --memory 512MiB --disk-reserve 64 --bootstrap-wait-ms 0
-            {f'--tls certs/{host}' if self.tls else ''} {self.options}""")
+        return spawn(host, f"""{self.programs}kv-node start --founders {self.founders} --listen {host}:7101
+            --admin {host}:7100 --etcd {host}:2379 --data-dir {host} --shards 4 --memory 512MiB --disk-reserve 64
+            --bootstrap-wait-ms 0 {f'--tls certs/{host}' if self.tls else ''} {self.options}""")
 
     def restart(self, *nodes: int) -> None:
         for node in nodes:
             self.nodes[node] = self.spawn(self.hosts[node])
         self.await_service()
+
+    def upgrade(self, between_steps: Callable[[], object]) -> None:
+        """A rolling upgrade to the programs under test, and its finalization."""
+        self.programs = ""
+        for index, node in enumerate(self.nodes):
+            node.terminate()
+            equal(node.wait(PATIENCE), 0)
+            self.restart(index)
+            between_steps()
+        until("the finalization", lambda: self.kv("cluster upgrade"))
+        between_steps()
 
     def await_service(self) -> None:
         for node in range(len(self.nodes)):
@@ -159,9 +190,9 @@ class Cluster:
     def client(self, node: int = 0, certificate: str = "root.user", token: str = "") -> Grpc:
         return Grpc(self.addresses[node], self.tls, "" if token else certificate, token)
 
-    def kv(self, command: str, stdin: str = "", certificate: str = "root.user") -> str:
+    def kv(self, command: str, stdin: str = "", certificate: str = "root.user", programs: str = "") -> str:
         login = f"--tls certs/{certificate}" if self.tls else ""
-        return run(f"kv {command} --endpoints {self.founders} --timeout {PATIENCE} {login}", stdin)
+        return run(f"{programs}kv {command} --endpoints {self.founders} --timeout {PATIENCE} {login}", stdin)
 
     def add_user(self, name: str, prefix: str, password: bool = False) -> None:
         """Adds a user with a certificate, and a role of the same name that may write the prefix."""

@@ -1,12 +1,16 @@
-"""A real kube-apiserver stores its objects on three nodes, over mutual TLS, while they are killed in turn."""
+"""A real kube-apiserver stores its objects on three nodes, over mutual TLS, while they are killed in turn.
+
+With the argument `upgrade`, the nodes start as release 0.4.0, and are upgraded first.
+"""
 
 import random
+import sys
 import time
 from collections import Counter
 from pathlib import Path
 from typing import Any
 
-from harness import PASSWORD, Cluster, equal, kill, new_host, repeating, run, spawn, until, workspace
+from harness import PASSWORD, RELEASED, Cluster, equal, kill, new_host, repeating, run, spawn, until, workspace
 from wire import Fields, Http, rejected
 
 MAPS, EVENTS = (f"/api/v1/namespaces/default/{kind}" for kind in ("configmaps", "events"))
@@ -129,7 +133,7 @@ def create_event(server: Apiserver) -> bool:
 
 
 def main() -> None:
-    cluster = Cluster(3, tls=True)
+    cluster = Cluster(3, tls=True, programs=RELEASED if sys.argv[1:] == ["upgrade"] else "")
     cluster.add_user("kubernetes", "")
     run("openssl genrsa -out accounts.key 2048")
     Path("tokens.csv").write_text(f"{PASSWORD},tester,1,system:masters\n")
@@ -138,6 +142,8 @@ def main() -> None:
     watchers, load = [Watcher(server) for server in servers], Load(servers)
     with repeating(*(watcher.follow for watcher in watchers)):
         with repeating(load.create, load.increment, load.increment):
+            if cluster.programs:
+                cluster.upgrade(lambda: (until("an event", lambda: create_event(servers[0])), load.await_progress()))
             for turn in range(KILLS):
                 until("an event", lambda: create_event(servers[0]))
                 kill(cluster.nodes[turn % 3])

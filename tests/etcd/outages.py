@@ -7,7 +7,7 @@ from contextlib import contextmanager
 from pathlib import Path
 
 from harness import PASSWORD, Cluster, equal, kill, run_checks, spawn, until, workspace
-from wire import Grpc, Http, Message, WatchStream, prefix, put, rejected
+from wire import Grpc, Http, prefix, put, rejected
 
 NO_LEADER = "UNAVAILABLE", "etcdserver: no leader"
 NO_QUORUM = "UNAVAILABLE", "cannot reach a quorum"
@@ -57,7 +57,7 @@ def waiters_survive(cluster: Cluster) -> None:
             requiring_leader(cluster).call("Put", key=b"seen")
         with rejected(*NO_QUORUM):
             client.call("Put", key=b"seen")
-        time.sleep(12)  # Until the reader of the feed gives up, too.
+        time.sleep(12)  # Until the port's reader of events gives up, too.
 
     equal([holder.poll(), waiter.poll(), call.done()], [None, None, False])
     holder.send_signal(signal.SIGINT)
@@ -108,26 +108,36 @@ def local_reads(cluster: Cluster) -> None:
 def resume_after_compaction(cluster: Cluster) -> None:
     """As the watch loops of TiKV's PD do, which do not list their keys again."""
     client = cluster.client()
-    cluster.kv("keyspace alter etcd --retention 10s")
-    cluster.kv("--keyspace etcd feed on --retention 10s")
-    start = client.call("Put", key=b"config").header.revision
 
-    def first_response(revision: int, **options: bool) -> Message:
-        stream: WatchStream = client.watch(key=b"config", start_revision=revision, **options)
-        response = next(stream.responses)
-        stream.close()
-        return response
-
-    until("the compaction", lambda: client.call("Put", key=b"other") and first_response(start).canceled)
-    revision = client.call("Put", key=b"config", value=b"new").header.revision
+    start, compacted, _ = (client.call("Put", key=b"other").header.revision for _ in range(3))
+    client.call("Put", key=b"config", value=b"new")
+    client.call("Compact", revision=compacted)
     for old in (1, start):
-        for prev_kv in (False, True):
-            client.call("Put", key=b"other")
-            oldest = first_response(old, prev_kv=prev_kv).compact_revision
-            assert start < oldest <= revision, (start, oldest, revision)
-            equal([event.kv.value for event in first_response(oldest, prev_kv=prev_kv).events], [b"new"])
+        equal(next(client.watch(key=b"config", start_revision=old).responses).compact_revision, compacted)
+    equal(client.watch(key=b"config", start_revision=compacted).events(1)[0].kv.value, b"new")
+
+
+def quiet_watch_and_lease_outlast_an_outage(_: Cluster) -> None:
+    cluster = Cluster(1, tls=True)
+    cluster.kv("keyspace alter etcd --retention 1s")
+    client = cluster.client()
+    lease = client.call("LeaseGrant", TTL=6).ID
+    revision = client.call("Put", key=b"quiet", lease=lease).header.revision
+    kill(cluster.nodes[0])
+    time.sleep(7)
+    cluster.restart(0)
+    client = cluster.client()
+    began, left = time.monotonic(), client.call("LeaseTimeToLive", ID=lease).TTL
+    assert left > 0, "the outage has used up the lease"
+    client.call("Put", key=b"other")
+    equal([event.type for event in client.watch(key=b"quiet", start_revision=revision).events(2)], [0, 1])
+    assert time.monotonic() - began >= left, "the lease ended before its reported TTL"
+    kill(cluster.nodes[0])
 
 
 if __name__ == "__main__":
     with workspace():
-        run_checks(Cluster(3, tls=True), waiters_survive, local_reads, resume_after_compaction)
+        run_checks(
+            Cluster(3, tls=True), waiters_survive, local_reads, resume_after_compaction,
+            quiet_watch_and_lease_outlast_an_outage,
+        )

@@ -1,15 +1,19 @@
-"""Patroni with two real PostgreSQL servers, through the JSON gateway with TLS and a password."""
+"""Patroni with two real PostgreSQL servers, through the JSON gateway with TLS and a password.
+
+With the argument `upgrade`, the nodes start as release 0.4.0, and are upgraded first.
+"""
 
 import json
 import os
 import shutil
 import signal
 import subprocess
+import sys
 import time
 from contextlib import suppress
 from pathlib import Path
 
-from harness import PASSWORD, Cluster, cleanup, equal, kill, new_host, repeating, spawn, until, workspace
+from harness import PASSWORD, RELEASED, Cluster, cleanup, equal, kill, new_host, repeating, spawn, until, workspace
 
 TTL = 20  # The shortest that Patroni allows, in seconds.
 USER = "nobody" if os.geteuid() == 0 else None  # PostgreSQL does not run as root.
@@ -76,7 +80,7 @@ def replicate(primary: Database, replica: Database, table: str) -> None:
 
 def main() -> None:
     os.chmod(".", 0o711)
-    cluster = Cluster(3, tls=True)
+    cluster = Cluster(3, tls=True, programs=RELEASED if sys.argv[1:] == ["upgrade"] else "")
     cluster.add_user("patroni", "/service/", password=True)
     first = Database("first", cluster)
     until("a primary", first.is_primary)
@@ -90,6 +94,8 @@ def main() -> None:
 
     with repeating(sample):
         leader = cluster.client().call("Range", key=b"/service/shop/leader").kvs
+        if cluster.programs:
+            cluster.upgrade(lambda: time.sleep(5))
         for node in range(3):
             kill(cluster.nodes[node])
             time.sleep(TTL + 5)

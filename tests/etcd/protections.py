@@ -4,7 +4,7 @@ import json
 import os
 import re
 import sys
-from base64 import urlsafe_b64encode
+from base64 import b64encode, urlsafe_b64encode
 from hashlib import sha256
 from pathlib import Path
 
@@ -153,6 +153,31 @@ def permissions(cluster: Cluster) -> None:
         bob.call("Range", **page, revision=revision, count_only=True)
 
 
+def shared_leases(cluster: Cluster) -> None:
+    """As in etcd, whoever may write all keys of a lease may use it."""
+    for name, granted in (("fay", "s/a/"), ("gus", "s/"), ("hal", "s/b/")):
+        cluster.add_user(name, granted)
+    root, fay, gus, hal = (cluster.client(1, f"{name}.user") for name in ("root", "fay", "gus", "hal"))
+    lease = fay.call("LeaseGrant", TTL=600).ID
+    fay.call("Put", key=b"s/a/1", lease=lease)
+    for client in (root, gus, hal):
+        equal(client.call("LeaseTimeToLive", ID=lease).grantedTTL, 600)
+        assert lease in [item.ID for item in client.call("LeaseLeases").leases]
+    for method, fields in [
+        ("Put", {"key": b"s/b/1", "lease": lease}),
+        ("LeaseRevoke", {"ID": lease}),
+        ("LeaseTimeToLive", {"ID": lease, "keys": True}),
+    ]:
+        with rejected(*DENIED):
+            hal.call(method, **fields)
+    gus.call("Put", key=b"s/a/1", ignore_lease=True)
+    gus.call("Put", key=b"s/b/1", lease=lease)
+    with rejected(*DENIED):  # It may write one of the two keys.
+        hal.call("LeaseRevoke", ID=lease)
+    gus.call("LeaseRevoke", ID=lease)
+    equal(root.values(b"s/"), {})
+
+
 def watch_permissions(cluster: Cluster) -> None:
     cluster.add_user("cay", "w/cay/")
     root, cay = cluster.client(1), cluster.client(1, "cay.user")
@@ -242,6 +267,23 @@ def raised_limits(_: Cluster) -> None:
     kill(cluster.nodes[0])
 
 
+def native_clients(_: Cluster) -> None:
+    cluster = Cluster(1, tls=True)
+    client = cluster.client()
+    cluster.kv("lease grant 600")
+    equal(list(client.call("LeaseLeases").leases), [])
+
+    text = b"\xfe\xff" + "this begins like the header of a value".encode("utf-16-be")
+    Path("text.jsonl").write_text(json.dumps({"key": "{e}text", "value": {"b64": b64encode(text).decode()}}))
+    cluster.kv("--keyspace etcd import text.jsonl")
+    cluster.kv("keyspace alter etcd --default-ttl 2s")
+    client.call("Put", key=b"lock", lease=client.call("LeaseGrant", TTL=600).ID)
+    client.call("Put", key=b"plain")
+    until("the default TTL", lambda: not client.values(b"plain"))
+    equal(client.values(b"lock") | client.values(b"text"), {b"lock": b"", b"text": text})
+    kill(cluster.nodes[0])
+
+
 def call_options(cluster: Cluster) -> None:
     client, gateway = cluster.client(), Http(cluster.urls[0], "root.user")
 
@@ -321,17 +363,19 @@ def backup_and_restore(cluster: Cluster) -> None:
     for key in (b"saved/once", b"saved/twice", b"saved/twice", b"saved/\0\xff"):
         client.call("Put", key=key, value=key)
     old = client.call("Range", **prefix(b"saved/"))
+    client.call("Put", key=b"saved/leased", value=bytes(50_000), lease=client.call("LeaseGrant", TTL=600).ID)
     cluster.kv("backup backups")
+    unsaved = max(client.call("Put", key=b"unsaved").header.revision for _ in range(20))
     restored = Cluster(1, tls=True, options="--leader-wait 20", untouched=True)
     restored.kv("restore backups")
     restored.await_service()
     client = restored.client()
     new = client.call("Range", **prefix(b"saved/"))
-    assert new.header.revision >= old.header.revision
+    assert unsaved < new.header.revision < 10**14, new.header  # Lua prints only 14 digits.
     for before, after in zip(old.kvs, new.kvs, strict=True):
         equal((after.key, after.value, after.version), (before.key, before.value, before.version))
         assert before.mod_revision <= after.mod_revision <= new.header.revision, (before, after)
-        assert before.create_revision <= after.create_revision <= after.mod_revision, (before, after)
+        equal(after.create_revision, before.create_revision)
 
     # A client that resumes from the old cluster must learn that the history is gone.
     with rejected("OUT_OF_RANGE", "etcdserver: mvcc: required revision has been compacted"):
@@ -366,7 +410,7 @@ if __name__ == "__main__":
     slow = [many_keepalives] if os.environ.get("KV_TEST_SCALE") == "full" or sys.argv[1:] else []
     with workspace():
         run_checks(
-            Cluster(3, tls=True, options=PATIENT), certificates, passwords_and_tokens, permissions, watch_permissions,
-            rate_limits, metrics, limits, raised_limits, call_options, unimplemented, slow_watcher, backup_and_restore,
-            *slow, shutdown_and_quorum_loss,
+            Cluster(3, tls=True, options=PATIENT), certificates, passwords_and_tokens, permissions, shared_leases,
+            watch_permissions, rate_limits, metrics, limits, raised_limits, call_options, unimplemented, slow_watcher,
+            native_clients, backup_and_restore, *slow, shutdown_and_quorum_loss,
         )

@@ -138,13 +138,15 @@ def run_python(name: str, only: set[str] | None) -> dict[str, Result]:
     suite, root = PYTHON_SUITES[name], WORK / name
     Path("patient_hypothesis.py").write_text(
         "from hypothesis import HealthCheck, settings\n"
-        "settings.register_profile('patient', suppress_health_check=list(HealthCheck), deadline=None, max_examples=20)\n"
+        "settings.register_profile('patient', suppress_health_check=list(HealthCheck), deadline=None,"
+        " max_examples=20)\n"
         "settings.load_profile('patient')\n"
     )
     # Some tests connect to this address whatever they are told. It is ours, in a network namespace.
     server = spawn(name, server_command("127.0.0.1").replace("DATA_DIR", tempfile.mkdtemp(dir=".")))
     until("the server", lambda: Grpc("127.0.0.1:2379").call("Range", key=b"ready"))
-    env = os.environ | {suite.url_variable: "http://127.0.0.1:2379", "PYTHONPATH": f"{Path.cwd()}:.", "ETCDCTL_API": "3"}
+    env = os.environ | {suite.url_variable: "http://127.0.0.1:2379", "PYTHONPATH": f"{Path.cwd()}:."}
+    env["ETCDCTL_API"] = "3"
     report = Path(f"{name}.xml").resolve()
     options = ["-o", "addopts=", "-o", "asyncio_mode=auto", "--timeout=120", f"--junitxml={report}", *suite.options]
     [source] = (root / "source").iterdir()
