@@ -4,7 +4,7 @@
 //! [`history`] derives its own [`rows`] from the result. MVCC could not replace these: a snapshot carries only some
 //! versions of a busy key, and versions expire by time rather than at a compaction.
 //!
-//! - [`write`]: the requests, with [`txn`] and [`leases`].
+//! - [`write`](mod@write): the requests, with [`txn`] and [`leases`].
 //! - [`read`]: ranges and events.
 //! - [`upkeep`]: the work of sweeps.
 //!
