@@ -1,16 +1,39 @@
-//! Logins, users and roles.
+//! Authentication, users and role-based access control (RBAC).
+//!
+//! # Connecting with TLS and logging in
+//!
+//! Authenticate with a password, a [token](Credentials::token) or a [client certificate](crate::tls).
 //!
 //! ```no_run
-//! use kv_client::access::{AccessChange, Credentials, Options, Tls, TlsFiles, hash_password};
-//! use kv_client::Client;
+//! # async fn example(password: String) -> Result<(), Box<dyn std::error::Error>> {
+//! use kv_client::access::{Credentials, Options, Tls, TlsFiles};
 //!
-//! # async fn demo(password: String, other: &str) -> Result<(), Box<dyn std::error::Error>> {
 //! let mut options = Options::default();
 //! options.tls = Some(Tls::new(TlsFiles::of_authority("ca.crt"))?);
 //! options.credentials = Some(Credentials::password("root", password));
-//! let client = Client::connect_with(vec!["kv1.example.org:7101".into()], options)?;
-//! let hash = hash_password(other)?;
-//! client.change_access(AccessChange::AddUser("ann".into(), vec!["reader".into()], Some(hash))).await?;
+//! let client = kv_client::Client::connect_with(vec!["kv1.example.org:7101".into()], options)?;
+//! # Ok(())
+//! # }
+//! ```
+//!
+//! # Creating users and tokens
+//!
+//! Users have roles, and roles grant permissions on key prefixes. The built-in roles `reader`, `writer` and `admin`
+//! apply to all keys. The cluster stores only hashes of passwords and tokens.
+//!
+//! ```no_run
+//! # async fn example(client: kv_client::Client, password: &str) -> Result<(), Box<dyn std::error::Error>> {
+//! use kv_client::access::{AccessChange, Right, hash_password, new_token};
+//!
+//! client.change_access(AccessChange::AddRole("shop".into())).await?;
+//! let grant = AccessChange::SetRight("shop".into(), Some(Right::Write), "default".into(), "order/".into());
+//! client.change_access(grant).await?;
+//!
+//! let hash = hash_password(password)?;
+//! client.change_access(AccessChange::AddUser("ann".into(), vec!["shop".into()], Some(hash))).await?;
+//!
+//! let (token, digest) = new_token()?; // Give `token` to the user.
+//! client.change_access(AccessChange::AddToken("ann".into(), "laptop".into(), digest)).await?;
 //! # Ok(())
 //! # }
 //! ```
@@ -43,13 +66,13 @@ const PASSWORD_BYTES_MIN: usize = 8;
 const SPREAD_TIME: Duration = Duration::from_secs(3);
 const PAUSE: Duration = Duration::from_millis(25);
 
-/// The way in which a client connects, for [`Client::connect_with`].
+/// TLS and authentication options for [`Client::connect_with`].
 #[derive(Clone, Debug, Default)]
 #[non_exhaustive]
 pub struct Options {
-    /// The certificates; none connects in plain text. A certificate of the client logs it in.
+    /// The TLS configuration, or `None` (the default) for plaintext. A client certificate also authenticates the user.
     pub tls: Option<Tls>,
-    /// The login, which counts before a certificate. Without TLS it is sent only to this machine.
+    /// A password or token, which takes precedence over a certificate. Without TLS it is sent only to this machine.
     pub credentials: Option<Credentials>,
     /// True for the ports of a node, which make calls on behalf of their users.
     #[doc(hidden)]
@@ -59,10 +82,10 @@ pub struct Options {
     pub cluster: Option<crate::links::SharedPin>,
 }
 
-/// Hashes a new password with a random salt, which takes some 30 ms. Only the hash leaves the program.
+/// Hashes a new password with Argon2id and a random salt. This blocks for about 30 ms.
 ///
 /// # Errors
-/// If the password is not allowed, or the system gives no randomness.
+/// Fails if the password is not 8 to 1,024 bytes long or starts with `kvt_`, or if the OS provides no randomness.
 pub fn hash_password(password: &str) -> io::Result<PasswordHash> {
     let is_fit: bool =
         (PASSWORD_BYTES_MIN..=Credentials::SECRET_BYTES_MAX).contains(&password.len());
@@ -84,10 +107,10 @@ pub fn hash_with_salt(password: &str, salt: [u8; 16]) -> PasswordHash {
     PasswordHash { salt, digest }
 }
 
-/// A new token, and its digest for [`AccessChange::AddToken`].
+/// Generates a token and its digest. Register the digest with [`AccessChange::AddToken`], and keep the token secret.
 ///
 /// # Errors
-/// If the system gives no randomness.
+/// Fails if the OS provides no randomness.
 pub fn new_token() -> io::Result<(String, [u8; 32])> {
     let mut token: String = Credentials::TOKEN_PREFIX.to_owned();
     random::bytes::<24>()?.iter().for_each(|byte| _ = write!(token, "{byte:02x}"));
@@ -101,20 +124,23 @@ pub fn digest_of(bytes: &[u8]) -> [u8; 32] {
     ring::digest::digest(&ring::digest::SHA256, bytes).as_ref().try_into().expect("it has 256 bits")
 }
 
+/// # Users and permissions
 impl Client {
-    /// The users and roles, as far as the caller may see them.
+    /// Returns all users and roles to an administrator, and only their own user and roles to anyone else.
     ///
     /// # Errors
-    /// [`ClientError`]. *Nothing was changed.*
+    /// Fails if the cluster is unavailable or denies access.
     pub async fn access(&self) -> Result<AccessView, ClientError> {
         self.send(Call::Access).await.map(answer::access)
     }
 
-    /// Changes users or roles, and waits up to 3 s until all members have stored that. Returns those that have not:
-    /// they go by the old rights until they hear of the others again.
+    /// Changes users or roles, and waits up to 3 s for every node to store the change.
+    ///
+    /// Returns the nodes that have not confirmed it. They enforce the old permissions until they reconnect.
     ///
     /// # Errors
-    /// [`ClientError`]; see [`ClientError::is_outcome_unknown`].
+    /// Fails if the change is invalid or not permitted. If [`ClientError::is_outcome_unknown`] is true, the change may
+    /// have been applied.
     pub async fn change_access(&self, change: AccessChange) -> Result<Vec<NodeId>, ClientError> {
         // The change may take the right to ask for them.
         let mut behind: Vec<NodeId> =

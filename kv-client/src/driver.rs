@@ -110,14 +110,13 @@ pub(crate) enum Request {
     },
 }
 
-/// The result of a compare-and-set that was decided.
+/// The result of a compare-and-set. A condition that does not hold is reported here, not as an error.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct CasResult {
-    /// True if the expectation held and the value was set.
+    /// Whether the condition held and the value was written.
     pub applied: bool,
-    /// The key's version afterwards; none if the key does not exist. In a transaction, a value that
-    /// was set has the version [`VERSION_BUFFERED`](kv_types::txn::VERSION_BUFFERED) until the
-    /// commit.
+    /// The key's version after the operation, or `None` if the key does not exist. In a transaction, a written value
+    /// has the version [`VERSION_BUFFERED`](kv_types::txn::VERSION_BUFFERED) until the commit.
     pub version: Option<Timestamp>,
 }
 

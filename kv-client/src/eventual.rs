@@ -23,13 +23,13 @@ const STATUS_PATIENCE: Duration = Duration::from_secs(2);
 /// The bit of a snapshot that stands for the present. The other bits keep snapshots apart.
 const PRESENT: u64 = 1 << 63;
 
-/// The values of a key that were written without knowledge of each other.
+/// The concurrently written values of a key, returned by [`Client::siblings`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Siblings {
-    /// The distinct values in the order of their bytes; none if the key does not exist.
+    /// The distinct values in byte order. Empty if the key does not exist.
     pub values: Vec<Bytes>,
-    /// The token with which [`Client::resolve`] replaces exactly these.
+    /// The token to pass to [`Client::resolve`] to replace exactly these values.
     pub token: Token,
 }
 
@@ -37,14 +37,19 @@ fn invalid(text: &str) -> ClientError {
     ClientError::of_value(ValueError { kind: ErrorKind::Invalid, text: text.into() })
 }
 
+/// # Eventually consistent keyspaces
 impl Client {
-    /// Returns whether the keyspace of this client is eventual.
+    /// Returns whether this client's keyspace is eventually consistent.
+    ///
+    /// A keyspace created with [`Setting::Replicas`](crate::Setting::Replicas) accepts reads and writes without a
+    /// majority, and its replicas converge in the background. It rejects transactions, batches, lists and conditional
+    /// writes. The last write wins, unless the keyspace keeps [siblings](Client::siblings).
     pub fn is_eventual(&self) -> bool {
         self.keyspace.is_eventual()
     }
 
-    /// A client whose writes and reads of single keys need so many nodes, instead of the W and R of
-    /// their eventual keyspace. Strict keyspaces ignore it.
+    /// Returns a client whose single-key reads and writes need `count` nodes, overriding the R and W of an eventual
+    /// keyspace. It has no effect on strict keyspaces.
     #[must_use]
     pub fn with_quorum(&self, count: u32) -> Self {
         let mut client = self.clone();
@@ -52,8 +57,8 @@ impl Client {
         client
     }
 
-    /// A client that takes its work in eventual keyspaces to this node as long as it answers, for
-    /// example because it is near. Strict keyspaces ignore it.
+    /// Returns a client that sends requests for eventual keyspaces to the node at `address`, such as a nearby one, for
+    /// as long as that node responds. It has no effect on strict keyspaces.
     #[must_use]
     pub fn through(&self, address: &str) -> Self {
         let mut client = self.clone();
@@ -61,10 +66,25 @@ impl Client {
         client
     }
 
-    /// Reads all values of a key in a keyspace with siblings.
+    /// Reads all concurrently written values of a key. Merge them, then call [`Client::resolve`].
+    ///
+    /// ```no_run
+    /// # async fn example(client: kv_client::Client) -> Result<(), kv_client::ClientError> {
+    /// use kv_client::Setting;
+    ///
+    /// client.create_keyspace("carts", &[Setting::Replicas(Some(3)), Setting::Siblings]).await?;
+    /// let carts = client.keyspace("carts").await?;
+    /// carts.put("ann", "milk").await?;
+    /// carts.put("ann", "tea").await?;
+    /// let seen = carts.siblings("ann").await?;
+    /// let merged: Vec<u8> = seen.values.join(&b',');
+    /// carts.resolve("ann", seen.token, Some(merged.into())).await?;
+    /// # Ok(())
+    /// # }
+    /// ```
     ///
     /// # Errors
-    /// [`ClientError`]; see there.
+    /// Fails if the keyspace does not keep siblings, or if the read quorum cannot be reached.
     pub async fn siblings(&self, key: impl Into<Bytes>) -> Result<Siblings, ClientError> {
         match self.act(Key::new(key), Action::Siblings).await? {
             Effect { output: Output::Items(values), token: Some(token), .. } => {
@@ -74,10 +94,11 @@ impl Client {
         }
     }
 
-    /// Replaces the siblings of a token by one value, or removes them. Those written since stay.
+    /// Replaces the siblings that `token` covers with `value`, or deletes them if it is `None`. Later writes are kept.
     ///
     /// # Errors
-    /// [`ClientError`]; see there.
+    /// Fails if the write quorum cannot be reached. If [`ClientError::is_outcome_unknown`] is true, the change may have
+    /// been applied.
     pub async fn resolve(
         &self,
         key: impl Into<Bytes>,
@@ -87,10 +108,10 @@ impl Client {
         self.act(Key::new(key), Action::Resolve(token, value)).await.map(drop)
     }
 
-    /// Asks all nodes how far the replicas of an eventual keyspace are apart. It needs no majority.
+    /// Reports how far the replicas of an eventual keyspace have converged. This works without a majority.
     ///
     /// # Errors
-    /// [`ClientError`]; see there.
+    /// Fails if the keyspace does not exist or is strict.
     pub async fn keyspace_status(&self, name: &str) -> Result<KeyspaceStatus, ClientError> {
         let catalog = self.catalog_with(name).await?;
         let id = match name {

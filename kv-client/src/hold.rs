@@ -4,25 +4,28 @@ use kv_task::catalog;
 
 use crate::{Client, ClientError};
 
-/// A claim to old versions. Made by [`Client::hold`], and renewed in the background.
+/// A guard that keeps old versions from being garbage collected. See [`Client::hold`].
 ///
-/// If it is dropped or its process dies, it ends after two minutes. A full disk ends it at once.
+/// It is renewed in the background, and expires two minutes after it is dropped or its process dies. A full disk ends
+/// it immediately.
 #[derive(Debug)]
 pub struct Hold(catalog::Hold<Client>);
 
+/// # Long-running snapshots
 impl Client {
-    /// Keeps all snapshots that begin after this call readable, in all keyspaces and however short their
-    /// retention is. Replaced values take space for as long.
+    /// Keeps every snapshot that begins after this call readable, in all keyspaces and beyond their retention periods.
+    ///
+    /// Overwritten values occupy disk space until the hold ends. Requires format version 1.
     ///
     /// # Errors
-    /// [`ClientError`], also below level 1. *No key was changed.*
+    /// Fails if the cluster is unavailable or its format version is too old. No key is changed.
     pub async fn hold(&self) -> Result<Hold, ClientError> {
         catalog::Hold::begin(self).await.map(Hold)
     }
 }
 
 impl Hold {
-    /// Ends the hold at once if the cluster answers, and otherwise like a drop.
+    /// Releases the hold immediately. If the cluster does not respond, the hold expires as if it had been dropped.
     pub async fn release(self) {
         self.0.release().await;
     }

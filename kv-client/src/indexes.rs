@@ -1,4 +1,44 @@
-//! Secondary indexes: finding keys by their content. The guide has examples.
+//! Secondary indexes: find keys by their content, or enforce uniqueness.
+//!
+//! An index covers the hashes or JSON strings under a key prefix, and is updated in the same commit as the data.
+//! A value that does not fit its column's type is indexed as NULL.
+//!
+//! # Creating an index
+//!
+//! ```no_run
+//! # async fn example(client: kv_client::Client) -> Result<(), kv_client::ClientError> {
+//! use kv_client::indexes::{ColumnType, Definition};
+//!
+//! let by_total = Definition::json("by-total", "order/")
+//!     .column("$.state", ColumnType::Text)
+//!     .column("$.total", ColumnType::IntegerV2);
+//! client.create_index(&by_total, |_progress| {}).await?;
+//! client.put("order/1", r#"{"state": "open", "total": 250}"#).await?;
+//! # Ok(())
+//! # }
+//! ```
+//!
+//! # Querying an index
+//!
+//! A [`Lookup`] gives exact values for the leading columns, and optionally a range or prefix for the next one.
+//! Results come in pages; read them from one snapshot if they must be consistent.
+//!
+//! ```no_run
+//! # async fn example(client: kv_client::Client) -> Result<(), kv_client::ClientError> {
+//! use kv_client::indexes::Lookup;
+//!
+//! let index = client.index("by-total").await?;
+//! let snapshot = client.begin_read_only().await?;
+//! let mut lookup = Lookup::equal("open").range(100..).limit(50);
+//! loop {
+//!     let page = snapshot.find(&index, &lookup).await?;
+//!     println!("{:?}", page.keys);
+//!     let Some(cursor) = page.cursor else { break };
+//!     lookup = lookup.after(Some(cursor));
+//! }
+//! # Ok(())
+//! # }
+//! ```
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -14,24 +54,24 @@ pub use kv_types::index::{Build, Column, ColumnType, Lookup, Scalar, SchemaView,
 
 use crate::{Client, ClientError, Snapshot, Transaction};
 
-/// The description of an index.
+/// The definition of an index, for [`Client::create_index`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Definition {
-    /// The name within its keyspace.
+    /// The name of the index, unique within its keyspace.
     pub name: String,
-    /// The bytes with which its keys begin.
+    /// The prefix of the keys to index.
     pub prefix: Bytes,
-    /// The type of these keys.
+    /// Whether the index covers hashes or JSON strings.
     pub source: Source,
-    /// One to four columns.
+    /// The indexed columns, from one to four.
     pub columns: Vec<Column>,
-    /// True if no two keys may have the same values, unless one of these is NULL.
+    /// Whether two keys are forbidden to have the same values. Keys with a NULL value are exempt.
     pub is_unique: bool,
 }
 
 impl Definition {
-    /// An index over the fields of the hashes below a prefix, without columns so far.
+    /// Defines an index on the hashes under `prefix`. Add at least one [column](Self::column).
     pub fn hashes(name: &str, prefix: impl Into<Bytes>) -> Self {
         Self {
             name: name.to_owned(),
@@ -42,54 +82,54 @@ impl Definition {
         }
     }
 
-    /// The same over paths into JSON strings.
+    /// Defines an index on the JSON strings under `prefix`. Add at least one [column](Self::column).
     pub fn json(name: &str, prefix: impl Into<Bytes>) -> Self {
         Self { source: Source::Paths, ..Self::hashes(name, prefix) }
     }
 
-    /// The same with a further column: a field, or a path such as `$.a[0].b`.
+    /// Adds a column. `place` is the name of a hash field, or a JSON path such as `$.a[0].b`.
     #[must_use]
     pub fn column(mut self, place: &str, kind: ColumnType) -> Self {
         self.columns.push(Column { place: place.to_owned(), kind });
         self
     }
 
-    /// The same as a unique index.
+    /// Makes the index unique: a write that would create a duplicate fails with [`ErrorKind::Duplicate`].
     #[must_use]
     pub fn unique(self) -> Self {
         Self { is_unique: true, ..self }
     }
 }
 
-/// The stage of an index.
+/// The lifecycle state of an index.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum State {
-    /// The shards build it; lookups are refused.
+    /// The index is being built, and lookups are rejected.
     Building,
-    /// It is built, and the client that creates it has not finished. Values may not be unique yet.
+    /// The index is built, but [`Client::create_index`] has not completed. Uniqueness is not enforced yet.
     Unfinished,
-    /// It serves.
+    /// The index is ready for lookups.
     Ready,
-    /// It serves, and is being built anew.
+    /// The index serves lookups while its replacement is being built.
     Rebuilding,
 }
 
-/// An index, for lookups. The handle outlasts a rebuild, and works with any client of its cluster.
+/// A handle to an index. It stays valid across rebuilds, and works with any client of the same cluster.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct Index {
-    /// The definition.
+    /// The definition of the index.
     pub definition: Definition,
-    /// The stage when the handle was made.
+    /// The state of the index when this handle was fetched.
     pub state: State,
-    /// The size then, and the progress of a build.
+    /// The size and build progress of the index when this handle was fetched.
     pub build: Build,
     shape: Arc<Shape>,
 }
 
 impl State {
-    /// The name in the output of `kv` and of HTTP.
+    /// Returns the name of the state as the `kv` command and the HTTP API show it.
     pub fn name(self) -> &'static str {
         match self {
             Self::Building => "building",
@@ -129,12 +169,14 @@ impl Index {
     }
 }
 
+/// # Secondary indexes
 impl Client {
-    /// Makes an index in this client's keyspace, and returns when it is ready, however long that takes. `on_progress`
-    /// is called meanwhile. The same call takes up an index that is not ready.
+    /// Creates an index in this client's keyspace and waits until it is ready, however long that takes.
+    ///
+    /// `on_progress` is called during the build. If you are interrupted, repeat the call to finish the index.
     ///
     /// # Errors
-    /// [`ClientError`]. With [`ErrorKind::Duplicate`] it names two keys, and the index is gone again.
+    /// If a unique index finds duplicates, it is dropped, and an [`ErrorKind::Duplicate`] error names two of the keys.
     pub async fn create_index(
         &self,
         definition: &Definition,
@@ -147,10 +189,10 @@ impl Client {
         self.index(&name).await.map_err(kv_task::StoreError::after_change)
     }
 
-    /// Builds an index anew while it serves, and returns like [`Client::create_index`].
+    /// Rebuilds an index while it keeps serving lookups, and waits until the replacement is ready.
     ///
     /// # Errors
-    /// [`ClientError`]. The old index stays.
+    /// If the rebuild fails, the old index remains in place.
     pub async fn rebuild_index(
         &self,
         name: &str,
@@ -160,18 +202,18 @@ impl Client {
         self.index(name).await.map_err(kv_task::StoreError::after_change)
     }
 
-    /// Drops an index.
+    /// Drops an index. The indexed keys are not affected.
     ///
     /// # Errors
-    /// [`ClientError`]; see [`ClientError::is_outcome_unknown`].
+    /// If [`ClientError::is_outcome_unknown`] is true, the change may have been applied.
     pub async fn drop_index(&self, name: &str) -> Result<(), ClientError> {
         kv_index::drop(self, self.keyspace, name).await
     }
 
-    /// The indexes of all keyspaces, as the cluster stores them.
+    /// Returns the stored definitions of the indexes in all keyspaces.
     ///
     /// # Errors
-    /// [`ClientError`]. *Nothing was changed.*
+    /// Fails if the cluster is unavailable or denies access.
     pub async fn schema(&self) -> Result<SchemaView, ClientError> {
         match kv_index::schema(self).await {
             // A node of an earlier release does not know the question, and then there are none.
@@ -180,10 +222,10 @@ impl Client {
         }
     }
 
-    /// The indexes of this client's keyspace, the oldest first.
+    /// Lists the indexes in this client's keyspace, oldest first.
     ///
     /// # Errors
-    /// [`ClientError`]. *Nothing was changed.*
+    /// Fails if the cluster is unavailable or denies access.
     pub async fn indexes(&self) -> Result<Vec<Index>, ClientError> {
         let view: SchemaView = self.schema().await?;
         let is_first = |it: &&Stored| {
@@ -192,10 +234,10 @@ impl Client {
         Ok(view.schema.indexes().filter(is_first).map(|it| Index::of(&view, it)).collect())
     }
 
-    /// The index of a name. A program asks once, and keeps the handle.
+    /// Returns a handle to an existing index. Fetch it once and reuse it.
     ///
     /// # Errors
-    /// [`ClientError`], with [`ErrorKind::NoIndex`] if there is none. *Nothing was changed.*
+    /// Fails with [`ErrorKind::NoIndex`] if the keyspace has no index with this name.
     pub async fn index(&self, name: &str) -> Result<Index, ClientError> {
         let text = || format!("there is no index '{}' in this keyspace", name.escape_debug());
         let found: Option<Index> =
@@ -203,55 +245,56 @@ impl Client {
         found.ok_or_else(|| ErrorKind::NoIndex.because(text()).into())
     }
 
-    /// A page of a lookup, as of now.
+    /// Returns one page of the keys that currently match `lookup`. For consistent pages, use [`Snapshot::find`].
     ///
     /// # Errors
-    /// [`ClientError`], also if the lookup does not fit the index. *Nothing was changed.*
+    /// Fails if the index is not built, or if the lookup does not match its columns.
     pub async fn find(&self, index: &Index, lookup: &Lookup) -> Result<Hits, ClientError> {
         self.begin_read_only_at(self.timestamp().await?).find(index, lookup).await
     }
 }
 
 impl Snapshot {
-    /// A page of a lookup.
+    /// Returns one page of the keys that match `lookup` in this snapshot.
     ///
     /// # Errors
-    /// [`ClientError`], also if the index was built after this moment. *Nothing was changed.*
+    /// Fails if the index was built after the snapshot, or if the lookup does not match its columns.
     pub async fn find(&self, index: &Index, lookup: &Lookup) -> Result<Hits, ClientError> {
         kv_index::find(&self.client, Reader::At(self.timestamp()), &index.shape, lookup).await
     }
 
-    /// The number of keys on all pages of a lookup.
+    /// Counts all keys that match `lookup`, across all pages. This reads every matching index entry.
     ///
     /// # Errors
-    /// As [`Snapshot::find`].
+    /// Fails for the same reasons as [`Snapshot::find`].
     pub async fn count_hits(&self, index: &Index, lookup: &Lookup) -> Result<u64, ClientError> {
         kv_index::count(&self.client, Reader::At(self.timestamp()), &index.shape, lookup).await
     }
 
-    /// Compares an index with all keys that it covers.
+    /// Verifies an index by comparing it with all the keys that it covers.
     ///
     /// # Errors
-    /// As [`Snapshot::find`].
+    /// Fails if the index was built after the snapshot. Mismatches are reported in the result, not as errors.
     pub async fn check_index(&self, index: &Index) -> Result<Comparison, ClientError> {
         kv_index::compare(&self.client, self.timestamp(), &index.shape).await
     }
 
-    /// Counts the values that each column of an index can and cannot read.
+    /// Counts, for each column of an index, the stored values that do and do not fit its type.
     ///
     /// # Errors
-    /// [`ClientError`]. *Nothing was changed.*
+    /// Fails if the cluster is unavailable or denies access.
     pub async fn survey_index(&self, index: &Index) -> Result<Survey, ClientError> {
         kv_index::survey(&self.client, self.timestamp(), &index.shape, u64::MAX).await
     }
 }
 
 impl Transaction {
-    /// A page of a lookup, with the transaction's own writes. No other client can write a key below the prefix of the
-    /// index until the transaction ends.
+    /// Returns one page of the keys that match `lookup`, including this transaction's own writes.
+    ///
+    /// This blocks other writers to the index's entire prefix until the transaction ends.
     ///
     /// # Errors
-    /// [`ClientError`]. Unless the lookup does not fit the index, the transaction has ended.
+    /// If the lookup does not match the index's columns, the transaction stays open. Any other error ends it.
     pub async fn find(&mut self, index: &Index, lookup: &Lookup) -> Result<Hits, ClientError> {
         let hits =
             kv_index::find(&self.client, Reader::In(self.handle), &index.shape, lookup).await;

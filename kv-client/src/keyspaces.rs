@@ -8,12 +8,24 @@ use kv_types::keyspace::{DEFAULT_NAME, KeyspaceChange, Keyspaces, Setting};
 
 use crate::{Client, ClientError};
 
+/// # Keyspaces
 impl Client {
-    /// The same client for the keys of a named keyspace. If that is dropped, the client's calls fail,
-    /// even if another keyspace takes the name.
+    /// Returns a client for the keyspace `name`. A keyspace is a namespace with its own settings.
+    ///
+    /// If the keyspace is dropped, the returned client's requests fail, even if a new keyspace reuses the name.
+    ///
+    /// ```no_run
+    /// # async fn example(client: kv_client::Client) -> Result<(), kv_client::ClientError> {
+    /// let ttl = kv_client::Setting::DefaultTtlMs(Some(30 * 60 * 1000));
+    /// client.create_keyspace("sessions", &[ttl]).await?;
+    /// let sessions = client.keyspace("sessions").await?;
+    /// sessions.put("session/7", "ann").await?; // Expires in 30 minutes.
+    /// # Ok(())
+    /// # }
+    /// ```
     ///
     /// # Errors
-    /// [`ClientError`], also if there is no such keyspace. *Nothing was changed.*
+    /// Fails with [`ErrorKind::NoKeyspace`](crate::values::ErrorKind::NoKeyspace) if the keyspace does not exist.
     pub async fn keyspace(&self, name: &str) -> Result<Self, ClientError> {
         let mut client = self.clone();
         client.keyspace = match name {
@@ -23,24 +35,26 @@ impl Client {
         Ok(client)
     }
 
-    /// All named keyspaces, with their settings and sizes.
+    /// Lists all named keyspaces with their settings and sizes.
     ///
     /// # Errors
-    /// [`ClientError`]. *Nothing was changed.*
+    /// Fails if the cluster is unavailable or denies access.
     pub async fn keyspaces(&self) -> Result<Keyspaces, ClientError> {
         self.call(Call::Keyspaces).await.map(answer::keyspaces)
     }
 
-    /// The id of the keyspace that this client works in.
+    /// Returns the ID of this client's keyspace.
     pub fn keyspace_id(&self) -> KeyspaceId {
         self.keyspace
     }
 
-    /// Makes a keyspace. Returns true when all shards follow the change, and false if the deadline
-    /// passes before: the others then follow as soon as they can.
+    /// Creates a keyspace. See [`Client::keyspace`] for an example.
+    ///
+    /// Returns `true` once every shard has applied the change, or `false` if the deadline passes first. The keyspace
+    /// exists in both cases, and the remaining shards catch up as soon as they can.
     ///
     /// # Errors
-    /// [`ClientError`]; see [`ClientError::is_outcome_unknown`].
+    /// Fails if the name is taken. If [`ClientError::is_outcome_unknown`] is true, the change may have been applied.
     pub async fn create_keyspace(
         &self,
         name: &str,
@@ -49,10 +63,12 @@ impl Client {
         keyspaces::change(self, KeyspaceChange::Create(name.to_owned(), settings.to_vec())).await
     }
 
-    /// Replaces some settings of a keyspace, and returns like [`Client::create_keyspace`].
+    /// Changes the given settings of a keyspace and keeps the others. Returns whether every shard applied the change
+    /// before the deadline.
     ///
     /// # Errors
-    /// [`ClientError`]; see [`ClientError::is_outcome_unknown`].
+    /// Fails if there is no such keyspace. If [`ClientError::is_outcome_unknown`] is true, the change may have been
+    /// applied.
     pub async fn alter_keyspace(
         &self,
         name: &str,
@@ -61,29 +77,31 @@ impl Client {
         keyspaces::change(self, KeyspaceChange::Alter(name.to_owned(), settings.to_vec())).await
     }
 
-    /// Removes a keyspace with all its keys, and returns like [`Client::create_keyspace`]. From level 2 on,
-    /// [`Client::undrop_keyspace`] brings it back within its retention.
+    /// Drops a keyspace and all its keys. Returns whether every shard applied the change before the deadline.
+    ///
+    /// From format version 2, [`Client::undrop_keyspace`] can recover it during its retention period.
     ///
     /// # Errors
-    /// [`ClientError`]; see [`ClientError::is_outcome_unknown`].
+    /// Fails if there is no such keyspace. If [`ClientError::is_outcome_unknown`] is true, the change may have been
+    /// applied.
     pub async fn drop_keyspace(&self, name: &str) -> Result<bool, ClientError> {
         keyspaces::change(self, KeyspaceChange::Drop(name.to_owned())).await
     }
 
-    /// Removes a keyspace for good, or else those that were dropped under the name. Returns like
-    /// [`Client::create_keyspace`].
+    /// Permanently deletes the keyspace `name` or, if there is none, the dropped keyspaces that had this name. Returns
+    /// whether every shard applied the change before the deadline.
     ///
     /// # Errors
-    /// [`ClientError`]; see [`ClientError::is_outcome_unknown`].
+    /// If [`ClientError::is_outcome_unknown`] is true, the change may have been applied.
     pub async fn purge_keyspace(&self, name: &str) -> Result<bool, ClientError> {
         keyspaces::change(self, KeyspaceChange::Purge(name.to_owned())).await
     }
 
-    /// Brings back the last keyspace that was dropped as `name`, as `new_name`, with its SQL tables. Returns like
-    /// [`Client::create_keyspace`].
+    /// Recovers the most recently dropped keyspace called `name`, with its SQL tables, under the name `new_name`.
+    /// Returns whether every shard applied the change before the deadline.
     ///
     /// # Errors
-    /// [`ClientError`]; see [`ClientError::is_outcome_unknown`].
+    /// If [`ClientError::is_outcome_unknown`] is true, the change may have been applied.
     pub async fn undrop_keyspace(&self, name: &str, new_name: &str) -> Result<bool, ClientError> {
         let change =
             KeyspaceChange::Undrop { name: name.to_owned(), new_name: new_name.to_owned() };

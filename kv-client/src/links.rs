@@ -1,4 +1,6 @@
-//! The connections of a [`Router`], for programs that drive one themselves.
+//! Low-level connections for applications that drive a [`Router`] themselves.
+//!
+//! Most applications should use [`Client`](crate::Client) instead.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -21,8 +23,8 @@ const EVENT_COUNT_MAX: usize = 1_024;
 /// Events handled in one turn.
 const TURN_MAX: usize = 128;
 
-/// One connection to each node that was sent something, on the runtime of the caller.
-/// Requests go only to the first cluster that is reached; see [`kv_router::ClusterPin`].
+/// A pool with one connection per node, opened on demand on the caller's runtime. Requests go only to the first cluster
+/// reached; see [`kv_router::ClusterPin`].
 #[derive(Debug)]
 pub struct Links {
     events: mpsc::Receiver<ConnectionEvent>,
@@ -48,7 +50,7 @@ impl Default for Links {
 }
 
 impl Links {
-    /// No connections yet.
+    /// Creates an empty pool.
     pub fn new(options: Options) -> Self {
         let (sender, events) = mpsc::channel(EVENT_COUNT_MAX);
         let (connections, failures) = Default::default();
@@ -66,12 +68,12 @@ impl Links {
         }
     }
 
-    /// Sends a request, over a new connection if there is none. It may be lost.
+    /// Sends a request, opening a connection if necessary. Delivery is not guaranteed.
     pub fn send(&mut self, to: Address, request: RequestFrame, context: Context) {
         self.send_via(to, None, request, context);
     }
 
-    /// The same, through the relay that the router has chosen.
+    /// Sends a request like [`Links::send`], through the relay that the router has chosen.
     pub fn send_via(
         &mut self,
         to: Address,
@@ -100,12 +102,12 @@ impl Links {
         connection.send(request, context);
     }
 
-    /// Waits until there is something to [tell](Links::tell). Dropping the future loses nothing.
+    /// Waits until there are events for [`Links::tell`] to deliver. This method is cancel safe.
     pub async fn wait(&mut self) {
         self.events.recv_many(&mut self.arrived, TURN_MAX).await;
     }
 
-    /// Passes replies and lost connections to the router.
+    /// Delivers responses and connection failures to the router.
     pub fn tell(&mut self, router: &mut Router, now: Instant) {
         for event in self.arrived.drain(..) {
             match event {

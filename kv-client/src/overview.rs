@@ -12,12 +12,14 @@ use kv_types::status::Status;
 use crate::client::Client;
 use crate::error::ClientError;
 
+/// # Monitoring
 impl Client {
-    /// The health and the recent work of all members, with findings. One node that answers is enough;
-    /// a silent member delays this by a second, and is a finding.
+    /// Returns the health and recent activity of all nodes, and any problems found.
+    ///
+    /// One reachable node is enough. An unresponsive node delays the call by a second and is reported as a finding.
     ///
     /// # Errors
-    /// [`ClientError`] if no node has a map, or the caller may not read all keys. *Nothing was changed.*
+    /// Fails if no node can provide the cluster map, or if the user lacks read permission on all keys.
     pub async fn overview(&self) -> Result<Overview, ClientError> {
         let map = self.map().await?.map;
         let ask =
@@ -26,10 +28,10 @@ impl Client {
         Ok(Overview::new(&Sightings::new(map, members.into_iter().collect::<Result<_, _>>()?)))
     }
 
-    /// The status and the recent work of the node at `address`.
+    /// Returns the status and recent activity of the node at `address`.
     ///
     /// # Errors
-    /// [`ClientError`], also if the caller may not read all keys. *Nothing was changed.*
+    /// Fails if the node is unreachable, or if the user lacks read permission on all keys.
     pub async fn report(&self, address: &str) -> Result<(Status, Box<Report>), ClientError> {
         self.call(Call::Report { address: Address(address.to_owned()) }).await.map(answer::report)
     }

@@ -1,10 +1,17 @@
-//! SQL over hashes and JSON strings. The guide has the grammar.
+//! SQL queries over hashes and JSON strings.
+//!
+//! A table is a view of the keys under a prefix. Parameters (`?`) are bound, never interpolated into the statement.
+//! Use `BEGIN` and `COMMIT` to run several statements of a session in one transaction.
 //!
 //! ```no_run
-//! # async fn demo(client: kv_client::Client) -> Result<(), kv_client::sql::Error> {
+//! # async fn example(client: kv_client::Client) -> Result<(), kv_client::sql::Error> {
 //! let mut sql = client.sql();
-//! let rows = sql.query("SELECT name, age FROM users WHERE city = ?", &["Oslo".into()]).await?;
-//! let people: Vec<(String, Option<u32>)> = rows.typed().await?;
+//! sql.query("CREATE TABLE accounts (balance INTEGER) ON JSON PREFIX 'account/'", &[]).await?;
+//! sql.query("INSERT INTO accounts VALUES (?, ?)", &["account/ann".into(), 100.into()]).await?;
+//!
+//! // `typed` deserializes rows into tuples, structs, maps or single values with Serde.
+//! let rows = sql.query("SELECT key, balance FROM accounts WHERE balance > ?", &[50.into()]).await?;
+//! let accounts: Vec<(String, i64)> = rows.typed().await?;
 //! # Ok(())
 //! # }
 //! ```
@@ -21,21 +28,25 @@ pub use kv_types::index::Scalar;
 
 use crate::{Client, ClientError, Transaction};
 
-/// A sequence of statements, with the transaction that `BEGIN` opens.
+/// A SQL session, created by [`Client::sql`]. Call `query(text, parameters)` to execute a statement.
+///
+/// Dropping the session rolls back an open transaction. See the [examples](crate::sql).
 pub type Session = kv_sql::Session<Client>;
-/// The answer to a statement.
+/// The result of a statement. Read rows with `typed`, `all` or `next_page`, or call `changed_count` after a write.
 pub type Rows = kv_sql::Rows<Client>;
-/// The failure of a statement.
+/// An error from a SQL statement: invalid SQL, a [`ClientError`], an interruption, or a row of the wrong type.
 pub type Error = kv_sql::Error<ClientError>;
 
+/// # SQL
 impl Client {
-    /// A session on the tables of this client's keyspace. It remembers their definitions, so a program keeps it. The
-    /// client's deadline is for each page and each step of a statement.
+    /// Creates a SQL session for this client's keyspace. Reuse it, because it caches table definitions.
+    ///
+    /// The client's deadline applies to each page and each step of a statement, not to the statement as a whole.
     pub fn sql(&self) -> Session {
         self.sql_with(&Engine::default())
     }
 
-    /// The same, with definitions and memory that several sessions on this cluster share.
+    /// Creates a SQL session that shares the table cache and memory budget of `engine`. Use one engine per cluster.
     pub fn sql_with(&self, engine: &Engine) -> Session {
         engine.session(self.clone(), self.keyspace)
     }

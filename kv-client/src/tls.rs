@@ -1,7 +1,23 @@
-//! TLS for the connections to nodes, and the files of certificates and keys.
+//! TLS configuration for connections to the cluster.
 //!
-//! A node is known by a certificate of the cluster's authority that has the *node name* among its DNS names. That says
-//! "a node", and not which one: members get their ids when they join, and their addresses move.
+//! The client accepts a node whose certificate is issued by the cluster's CA and has the *node name* among its DNS
+//! names. All nodes share this name, because they get their IDs when they join and their addresses can change.
+//!
+//! With mutual TLS, the common name of the client's certificate is the user name. For passwords and tokens, see
+//! [`access`](crate::access).
+//!
+//! ```no_run
+//! # async fn example() -> Result<(), Box<dyn std::error::Error>> {
+//! use kv_client::tls::{Tls, TlsFiles};
+//!
+//! let mut files = TlsFiles::of_authority("ca.crt");
+//! files.identity = Some(("ann.crt".into(), "ann.key".into()));
+//! let mut options = kv_client::access::Options::default();
+//! options.tls = Some(Tls::new(files)?);
+//! let client = kv_client::Client::connect_with(vec!["kv1.example.org:7101".into()], options)?;
+//! # Ok(())
+//! # }
+//! ```
 
 use std::panic::RefUnwindSafe;
 use std::path::{Path, PathBuf};
@@ -18,42 +34,42 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 
-/// The node name, unless a cluster has another one.
+/// The DNS name that node certificates contain by default.
 pub const NODE_NAME_DEFAULT: &str = "kv-node";
 /// The largest file of certificates: a few times the list of all public authorities.
 const FILE_BYTES_MAX: u64 = 1024 * 1024;
 
-/// A stream of bytes, with or without TLS.
+/// A byte stream, with or without TLS.
 pub trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
 
 impl<S: AsyncRead + AsyncWrite + Send + Unpin> Stream for S {}
 
-/// A file that cannot be used. *Nothing was changed.*
+/// A certificate or key file could not be read or is invalid.
 #[derive(Debug, thiserror::Error)]
 #[error("{}: {reason}", path.display())]
 pub struct TlsError {
-    /// The file.
+    /// The path of the file.
     pub path: PathBuf,
-    /// The fault, without any of the file's content.
+    /// A description of the problem. It never includes the file's contents.
     pub reason: String,
 }
 
 impl TlsError {
-    /// The fault of a file.
+    /// Creates an error for the file at `path`.
     pub fn of(path: &Path, reason: impl fmt::Display) -> Self {
         Self { path: path.to_owned(), reason: reason.to_string() }
     }
 }
 
-/// The places of files in PEM.
+/// The paths of the PEM files for TLS.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct TlsFiles {
-    /// The certificates of the authorities to trust.
+    /// The file with the trusted CA certificates.
     pub authority: PathBuf,
-    /// The own certificate with those behind it in its chain, and its key as PKCS#1, PKCS#8 or SEC1.
+    /// The client's certificate chain and private key (PKCS#1, PKCS#8 or SEC1), for mutual TLS.
     pub identity: Option<(PathBuf, PathBuf)>,
-    /// The name that the certificates of nodes have.
+    /// The DNS name that node certificates must contain. Defaults to [`NODE_NAME_DEFAULT`].
     pub node_name: String,
 }
 
@@ -111,7 +127,7 @@ pub trait PeerCheck: fmt::Debug + Send + Sync + RefUnwindSafe {
 }
 
 impl TlsFiles {
-    /// The files of a client without a certificate.
+    /// Trusts the CA certificates in the file `authority`, and uses no client certificate.
     pub fn of_authority(authority: impl Into<PathBuf>) -> Self {
         Self {
             authority: authority.into(),
@@ -120,8 +136,8 @@ impl TlsFiles {
         }
     }
 
-    /// The file `ca.crt` of a directory, with `tls.crt` and `tls.key` if the first of these is there. `kv-node tls` and
-    /// cert-manager write such directories.
+    /// Uses `ca.crt` in `directory`, plus `tls.crt` and `tls.key` if `tls.crt` exists. `kv-node tls` and cert-manager
+    /// write this layout.
     pub fn in_directory(directory: &Path) -> Self {
         let identity = Some((directory.join("tls.crt"), directory.join("tls.key")));
         Self {
@@ -200,8 +216,7 @@ fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {
         .ok_or_else(|| TlsError::of(path, "no complete PEM certificate found"))
 }
 
-/// The means to open connections with TLS. Each new connection reads the files again, so they can be renewed at any
-/// time.
+/// The TLS configuration of a client. Each new connection rereads the files, so you can rotate them at any time.
 #[derive(Clone, Debug)]
 pub struct Tls {
     files: Arc<TlsFiles>,
@@ -214,10 +229,10 @@ pub struct Tls {
 }
 
 impl Tls {
-    /// Reads the files.
+    /// Loads and validates the certificate files.
     ///
     /// # Errors
-    /// [`TlsError`].
+    /// Fails if a file is unreadable or invalid, or if the private key does not match the certificate.
     pub fn new(files: TlsFiles) -> Result<Self, TlsError> {
         let (name, config) = (files.server_name()?, files.config(&files.read()?)?);
         Ok(Self {

@@ -5,23 +5,23 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use bytes::Bytes;
 use kv_types::values::{Kind, Output};
 
-/// The time that a key or field has left.
+/// The remaining time to live (TTL) of a key or hash field.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Ttl {
-    /// It does not exist.
+    /// The key or field does not exist.
     Missing,
-    /// It has no expiry.
+    /// The key or field exists and has no TTL.
     Forever,
-    /// It expires after this time.
+    /// The key or field expires after this duration.
     Left(Duration),
 }
 
-/// A part of a hash.
+/// One page of the fields of a hash.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FieldPage {
-    /// Names and values, in the order of the names.
+    /// The field names and values, sorted by name.
     pub fields: Vec<(Bytes, Bytes)>,
-    /// The name at which the next page begins; none at the end.
+    /// The field name at which the next page starts, or `None` on the last page.
     pub next: Option<Bytes>,
 }
 

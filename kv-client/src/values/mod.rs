@@ -1,25 +1,87 @@
-//! Lists, sets, sorted sets, hashes, counters, strings, and keys that expire.
+//! TTLs, counters, lists, hashes, sets and sorted sets.
 //!
-//! A *handle* names a key and its type, and asks no node until one of its methods is called. The same
-//! handles come from clients, transactions and snapshots, async or blocking; their [`Runner`] decides
-//! what a method returns. The handles of [`Plan`] only describe a [`Request`], for a batch.
+//! Methods such as [`Client::list`] return a *handle* to a key. Creating a handle sends no request; each of its
+//! operations is atomic. Clients, transactions and snapshots, async or blocking, all provide the same handles.
+//! To find the equivalent of a Redis command, search this documentation for its name, such as `RPUSH`.
+//!
+//! A missing key behaves as an empty collection, and removing the last element deletes the key. Indexes start at 0,
+//! negative indexes count from the end, and index ranges include both ends.
+//!
+//! # TTLs and counters
+//!
+//! Set a time to live (TTL) when you write a string, or later on a key of any type. `put` clears a key's TTL.
 //!
 //! ```no_run
-//! # async fn demo(client: kv_client::Client) -> Result<(), kv_client::ClientError> {
-//! client.list("jobs").push_back(["mail", "bill"]).await?;
-//! client.hash("user:1").set("name", "Ann").await?;
-//! client.key("user:1").expire(std::time::Duration::from_secs(60)).await?;
+//! # async fn example(client: kv_client::Client) -> Result<(), kv_client::ClientError> {
+//! use std::time::Duration;
+//!
+//! client.string("session/7").set_expiring("ann", Duration::from_secs(1800)).await?;
+//!
+//! let visits = client.counter("visits").add(1).await?;
+//! client.key("visits").expire(Duration::from_secs(60)).await?;
+//! println!("{visits} visits, TTL {:?}", client.key("visits").ttl().await?);
 //! # Ok(())
 //! # }
 //! ```
 //!
-//! A missing key counts as empty, and a collection that becomes empty is removed. Indexes count from
-//! 0, negative ones from the end, and a range of them includes both ends.
+//! # Lists and queues
+//!
+//! ```no_run
+//! # async fn example(client: kv_client::Client) -> Result<(), kv_client::ClientError> {
+//! let jobs = client.list("jobs");
+//! jobs.push_back(["mail", "bill"]).await?;
+//! while let Some(job) = jobs.pop_front().await? {
+//!     println!("running {job:?}");
+//! }
+//! # Ok(())
+//! # }
+//! ```
+//!
+//! # Hashes, sets and sorted sets
+//!
+//! ```no_run
+//! # async fn example(client: kv_client::Client) -> Result<(), kv_client::ClientError> {
+//! use kv_client::values::{End, Span};
+//!
+//! client.hash("user:1").set("name", "Ann").await?;
+//! let name = client.hash("user:1").get("name").await?;
+//!
+//! client.set("tags").add(["red", "green"]).await?;
+//! assert!(client.set("tags").contains("red").await?);
+//!
+//! let board = client.sorted_set("board");
+//! board.add([("ann", 12.0), ("bob", 7.5)]).await?;
+//! let top_ten = board.range(Span::Ranks(0, 9), End::Back).await?;
+//! # Ok(())
+//! # }
+//! ```
+//!
+//! # Batches and transactions
+//!
+//! Use [`Plan`] to add updates to an atomic batch. Use a transaction if an update depends on a read.
+//!
+//! ```no_run
+//! # async fn example(client: kv_client::Client) -> Result<(), kv_client::ClientError> {
+//! use kv_client::{Transaction, WriteBatch, values::Plan};
+//!
+//! let mut batch = WriteBatch::new();
+//! batch.put("order/7", "tea").update(Plan.list("jobs").push_back(["7"]));
+//! client.write_batch(batch).await?;
+//!
+//! let finish = async |txn: &mut Transaction| {
+//!     let Some(job) = txn.list("jobs").pop_front().await? else { return Ok(0) };
+//!     txn.set("done").add([job]).await?;
+//!     txn.counter("finished").add(1).await
+//! };
+//! let finished = client.transact(finish).await?;
+//! # Ok(())
+//! # }
+//! ```
 //!
 //! # Errors
 //!
-//! Every method fails like a get or put. An operation that does not fit its value changes nothing,
-//! leaves a transaction open, and has a [`ClientError::kind`](crate::ClientError::kind).
+//! Operations can fail for the same reasons as `get` and `put`. An invalid operation, such as one on the wrong type,
+//! changes nothing and leaves a transaction open. [`ClientError::kind`](crate::ClientError::kind) gives the reason.
 
 mod answers;
 mod collections;
@@ -42,10 +104,9 @@ pub use strings::{AnyKey, Counter, Text};
 
 use crate::{Client, Snapshot, Transaction};
 
-/// The end of a value: after a [`Duration`], or at a [`SystemTime`]. Both are rounded up to
-/// milliseconds.
+/// An expiry time: a TTL as a [`Duration`], or a deadline as a [`SystemTime`]. Both are rounded up to milliseconds.
 pub trait IntoExpiry {
-    /// The end as nodes take it.
+    /// Converts the value to the form that is sent to the cluster.
     fn into_expiry(self) -> Expiry;
 }
 
@@ -74,48 +135,49 @@ fn millis(duration: Duration) -> u64 {
 /// Gives a type with a method `runner` the methods that make handles.
 macro_rules! handles {
     ($owner:ty, $receiver:ty, $runner:ty) => {
+        /// # Data types and TTLs
         impl $owner {
-            /// A key of any type: its type and its expiry.
+            /// Returns a handle for reading the type or managing the TTL of any key.
             pub fn key(self: $receiver, key: impl Into<Bytes>) -> AnyKey<$runner> {
                 AnyKey(Handle::new(self.runner(), key))
             }
 
-            /// The string under a key.
+            /// Returns a handle to the string at `key`.
             pub fn string(self: $receiver, key: impl Into<Bytes>) -> Text<$runner> {
                 Text(Handle::new(self.runner(), key))
             }
 
-            /// The counter under a key.
+            /// Returns a handle to the counter at `key`.
             pub fn counter(self: $receiver, key: impl Into<Bytes>) -> Counter<$runner> {
                 Counter(Handle::new(self.runner(), key))
             }
 
-            /// The list under a key.
+            /// Returns a handle to the list at `key`.
             pub fn list(self: $receiver, key: impl Into<Bytes>) -> List<$runner> {
                 List(Handle::new(self.runner(), key))
             }
 
-            /// The set under a key.
+            /// Returns a handle to the set at `key`. This writes nothing: to write a value, use `put`.
             pub fn set(self: $receiver, key: impl Into<Bytes>) -> Set<$runner> {
                 Set(Handle::new(self.runner(), key))
             }
 
-            /// The sorted set under a key.
+            /// Returns a handle to the sorted set at `key`.
             pub fn sorted_set(self: $receiver, key: impl Into<Bytes>) -> SortedSet<$runner> {
                 SortedSet(Handle::new(self.runner(), key))
             }
 
-            /// The hash under a key.
+            /// Returns a handle to the hash at `key`.
             pub fn hash(self: $receiver, key: impl Into<Bytes>) -> Hash<$runner> {
                 Hash(Handle::new(self.runner(), key))
             }
 
-            /// The stream under a key.
+            /// Returns a low-level handle to the Redis stream at `key`.
             pub fn stream(self: $receiver, key: impl Into<Bytes>) -> Stream<$runner> {
                 Stream(Handle::new(self.runner(), key))
             }
 
-            /// Carries out a request of `Plan`, for programs that choose operations at run time.
+            /// Executes a request built with `Plan`. Use it to choose an operation at run time.
             pub fn run(self: $receiver, request: Request) -> <$runner as Runner>::Reply<Output> {
                 self.runner().start(request, |output| output)
             }

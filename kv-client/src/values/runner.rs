@@ -16,7 +16,7 @@ use super::answers::FromOutput;
 use crate::transaction::Attempts;
 use crate::{Client, ClientError, Snapshot, Transaction, driver};
 
-/// A typed operation with its keys, which has not run yet.
+/// A typed operation that has not been executed yet. Build one with [`Plan`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[must_use = "a request does nothing until it is run, or added to a batch"]
 pub struct Request(pub(crate) Task);
@@ -29,13 +29,13 @@ pub(crate) enum Task {
 }
 
 impl Request {
-    /// The bytes of the values in the request, about.
+    /// Returns the approximate size of the request's values in bytes, or 0 for an operation on several keys.
     pub fn size(&self) -> usize {
         let Task::One(_, op) = &self.0 else { return 0 };
         kv_types::codec::encoded_bytes(op)
     }
 
-    /// Returns true if the request may change a key.
+    /// Returns whether the request may modify a key.
     pub fn is_update(&self) -> bool {
         match &self.0 {
             Task::One(_, op) => op.is_update(),
@@ -44,16 +44,19 @@ impl Request {
     }
 }
 
-/// The way in which a handle carries out its operations.
+/// Determines how a handle executes operations and what its methods return.
+///
+/// A method declared to return `R::Reply<T>` returns a future of `Result<T, ClientError>` with [`Async`], that `Result`
+/// itself with [`Blocking`], and a [`Request`] with [`Plan`].
 pub trait Runner {
     /// The return type of a method whose result is `T`.
     type Reply<T: 'static>;
 
-    /// Begins a request, whose result `convert` turns into that of the method.
+    /// Starts a request. `convert` turns its output into the result of the method.
     fn start<T: 'static>(&self, request: Request, convert: fn(Output) -> T) -> Self::Reply<T>;
 }
 
-/// The runner whose methods return a future of a `Result`.
+/// The runner of the async client: methods return a future of a `Result`.
 #[derive(Clone, Debug)]
 pub struct Async<'a> {
     client: Client,
@@ -62,11 +65,11 @@ pub struct Async<'a> {
     borrow: PhantomData<&'a mut ()>,
 }
 
-/// The runner whose methods wait, and return a `Result`.
+/// The runner of the blocking client: methods block and return a `Result`.
 #[derive(Clone, Debug)]
 pub struct Blocking<'a>(pub(crate) Async<'a>, pub(crate) tokio::runtime::Handle);
 
-/// The runner whose methods return their [`Request`]: `Plan.list("jobs").push_back(["mail"])`.
+/// Builds a [`Request`] for a batch without executing it, as in `Plan.list("jobs").push_back(["mail"])`.
 #[derive(Clone, Copy, Debug)]
 pub struct Plan;
 

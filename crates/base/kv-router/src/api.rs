@@ -168,61 +168,57 @@ pub enum TxnOp {
     WriteAll(Arc<[TxnWrite]>),
 }
 
-/// The reason for which a call failed.
+/// The reason why a request failed. Each variant says whether the request may have taken effect.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CallError {
-    /// The deadline passed after the write had been sent. *It may have taken effect, or may still
-    /// do so later.*
+    /// The deadline passed after the write was sent. *It may have taken effect, or may still take effect later.*
     #[error(
         "outcome unknown: request {request} was sent but timed out; it may or may not take effect"
     )]
     UnknownOutcome {
-        /// The id under which it was sent.
+        /// The ID of the request.
         request: RequestId,
-        /// The id for [`Call::Outcome`](super::Call::Outcome); only a transaction or batch has one.
+        /// The ID with which to [look up the outcome](super::Call::Outcome). Only transactions and batches have one.
         id: Option<OutcomeId>,
     },
-    /// The outcome of the transaction is forgotten. *It may have taken effect, but will not do so
-    /// from here on.*
+    /// The cluster no longer knows the transaction's outcome. *It may have taken effect, but cannot do so anymore.*
     #[error("the outcome of {id} is no longer recorded; the transaction may have taken effect")]
     OutcomeForgotten {
-        /// The id that was given.
+        /// The ID that was looked up.
         id: OutcomeId,
     },
-    /// The id belongs to another cluster or was mistyped. *No node was asked.*
+    /// The outcome ID is mistyped or belongs to another cluster. *No request was sent.*
     #[error("the outcome id {id} belongs to another cluster or was mistyped")]
     WrongOutcomeId {
-        /// The id that was given.
+        /// The ID that was looked up.
         id: OutcomeId,
     },
-    /// The deadline passed after a request of an operator had been sent. *It may have taken
-    /// effect.* It is safe to repeat it.
+    /// The deadline passed after an administrative request was sent. *It may have taken effect.* It is safe to retry.
     #[error("the request was sent but timed out; it is safe to retry")]
     AdminUnknown,
-    /// The deadline passed and nothing took effect. *Nothing was changed.*
+    /// The deadline passed before the request took effect. *Nothing was changed.*
     #[error("no node could serve the request in time{}", last_answer(last.as_ref()))]
     Unavailable {
-        /// The last refusal heard, if any.
+        /// The last rejection received from a node, if any.
         last: Option<Refusal>,
     },
-    /// The transaction was aborted. *None of it took effect.* It is safe to run it again from the
-    /// beginning.
+    /// The transaction was aborted. *None of it took effect.* It is safe to retry it from the beginning.
     #[error("the transaction was aborted: {0}")]
     Aborted(AbortReason),
-    /// The transaction has ended, or never existed. *This call changed nothing.*
+    /// The transaction has already ended, or never existed. *This request changed nothing.*
     #[error("the transaction has ended")]
     NoTransaction,
-    /// The transaction exceeds a limit, and is aborted. *Nothing was changed.*
+    /// The transaction exceeded a limit and was aborted. *Nothing was changed.*
     #[error("{size} {what} exceed the transaction limit of {size_max}")]
     TxnTooLarge {
-        /// "operations", "bytes" or "scanned ranges of one shard".
+        /// What was counted: "operations", "bytes" or "scanned ranges of one shard".
         what: String,
         /// The size that the transaction would have.
         size: u64,
         /// The limit.
         size_max: u64,
     },
-    /// A node refused for a reason that a retry cannot mend. *Nothing was changed.*
+    /// A node rejected the request for a reason that a retry cannot fix. *Nothing was changed.*
     #[error(transparent)]
     Refused(Refusal),
 }

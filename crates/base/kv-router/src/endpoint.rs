@@ -6,7 +6,7 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use core::net::Ipv6Addr;
 
-/// A text that is not an address. *Nothing was changed.*
+/// An endpoint is not a valid `HOST:PORT` address.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{text:?} is not HOST:PORT: {reason}")]
 pub struct InvalidEndpoint {

@@ -25,13 +25,13 @@ pub enum Reader {
     In(TxnHandle),
 }
 
-/// A page of a lookup.
+/// One page of the results of an index lookup.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Hits {
-    /// The keys, in the order of their values.
+    /// The matching keys, sorted by their indexed values.
     pub keys: Vec<Bytes>,
-    /// The place at which the next page begins, which may be empty; none at the end.
+    /// The cursor for the next page, or `None` at the end. The next page may be empty.
     pub cursor: Option<Bytes>,
 }
 
@@ -111,15 +111,15 @@ pub async fn count<S: Store>(
     Ok(count)
 }
 
-/// The result of comparing an index with its keys.
+/// The result of verifying an index against the keys that it covers.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Comparison {
-    /// The rows of the index.
+    /// The number of entries in the index.
     pub row_count: u64,
-    /// The keys that should have one.
+    /// The number of keys that should have an entry.
     pub key_count: u64,
-    /// Some keys whose row is missing, wrong or surplus; none if the index is right.
+    /// A sample of the keys whose entry is missing, wrong or superfluous. Empty if the index is correct.
     pub wrong: Vec<Bytes>,
 }
 

@@ -14,7 +14,7 @@ use kv_types::program::{Found, Input, Program};
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Survey {
-    /// The keys that were read. Keys of other types do not count.
+    /// The number of keys read, excluding keys of other types.
     pub key_count: u64,
     /// The findings for each column.
     pub columns: Vec<ColumnSurvey>,
@@ -41,16 +41,16 @@ impl Survey {
 pub struct ColumnSurvey {
     /// The column.
     pub column: Column,
-    /// The keys with a value that fits the column's type.
+    /// The number of keys whose value fits the column's type.
     pub readable_count: u64,
-    /// The keys with any other value, or with invalid JSON.
+    /// The number of keys with any other value, or with invalid JSON.
     pub unreadable_count: u64,
-    /// The first of those keys.
+    /// The first key with an unreadable value.
     pub example: Option<Bytes>,
 }
 
 impl ColumnSurvey {
-    /// What is wrong, phrased to follow the column's name; none if the column fits.
+    /// Returns a warning, phrased to follow the column's name, or `None` if the column fits the data.
     pub fn warning(&self, key_count: u64) -> Option<String> {
         let keys: &str = if key_count == 1 { "key" } else { "keys" };
         if let Some(example) = &self.example {

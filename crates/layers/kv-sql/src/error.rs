@@ -9,20 +9,20 @@ use kv_types::values::{ErrorKind, ValueError};
 /// The characters of a line that are shown on each side of a mistake, and of a name in a message.
 const SHOWN_CHARS_MAX: usize = 64;
 
-/// A statement has failed.
+/// An error from a SQL statement.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum Error<E> {
-    /// The statement makes no sense as it is written. *Nothing was changed*, and a transaction goes on.
+    /// The statement is invalid. *Nothing was changed*, and an open transaction stays open.
     #[error(transparent)]
     Mistake(#[from] Mistake),
-    /// The store has failed, or has refused a value or an amount. *Its error tells whether anything was changed.*
+    /// The store failed, or rejected a value or a size. *The inner error says whether anything was changed.*
     #[error(transparent)]
     Store(E),
     /// The statement was interrupted. *No row was changed.*
     #[error("the statement was interrupted")]
     Interrupted,
-    /// A row does not fit the type that the program has asked for. *Nothing was changed.*
+    /// A row could not be deserialized into the requested type. *Nothing was changed.*
     #[error("cannot convert a row to the requested type: {0}")]
     Row(String),
 }
@@ -43,17 +43,17 @@ impl<E: StoreError> StoreError for Error<E> {
     }
 }
 
-/// A mistake in the text of a statement.
+/// A syntax or semantic error in a SQL statement, with its position.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Mistake {
-    /// The mistake in words, with the word that was probably meant.
+    /// The error message, which may suggest a correction.
     pub message: String,
-    /// The line, from 1.
+    /// The line number, starting at 1.
     pub line: usize,
-    /// The character in that line, from 1.
+    /// The column in characters, starting at 1.
     pub column: usize,
-    /// The line, and below it a pointer to the place.
+    /// The offending line, with a marker below it that points to the error.
     pub excerpt: String,
 }
 

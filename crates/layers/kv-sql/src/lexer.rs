@@ -145,7 +145,7 @@ fn stray(character: char) -> String {
     }
 }
 
-/// Returns whether a prompt should run what was typed: it ends with a semicolon that is no part of a text or comment.
+/// Returns whether interactive input is ready to execute: it ends with a semicolon outside any string or comment.
 pub fn is_complete(text: &str) -> bool {
     let (mut from, mut is_complete): (usize, bool) = (0, true);
     loop {

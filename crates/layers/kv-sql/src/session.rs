@@ -28,7 +28,7 @@ const RETRY_TIME_MAX: Duration = Duration::from_secs(10);
 /// The rows that `DROP TABLE ... WITH DATA` deletes in one transaction.
 const DELETED_ROWS: usize = 2_000;
 
-/// The things that sessions on one cluster share: the definitions of tables, and the memory for sorts and groups.
+/// State shared by the SQL sessions of one cluster: cached table definitions, and memory for sorting and grouping.
 #[derive(Clone, Debug)]
 pub struct Engine {
     catalogs: Arc<Mutex<BTreeMap<KeyspaceId, Arc<Catalog>>>>,
@@ -44,24 +44,24 @@ impl Default for Engine {
 }
 
 impl Engine {
-    /// One whose queries have so many bytes together.
+    /// Creates an engine whose queries may use `memory_bytes` in total.
     pub fn new(memory_bytes: usize) -> Self {
         Self::with_budget(Budget::new(memory_bytes))
     }
 
-    /// The same with memory that may be a share of a larger budget.
+    /// Creates an engine that takes its memory from `budget`, which may be a share of a larger one.
     pub fn with_budget(budget: Budget) -> Self {
         Self { catalogs: Arc::default(), memory: Memory(budget), page_rows: 4_000 }
     }
 
-    /// The same with pages of so many rows, so that tests of few rows meet their ends.
+    /// Sets the number of rows per page, so that tests can reach page boundaries with few rows.
     #[doc(hidden)]
     #[must_use]
     pub fn with_page_rows(self, page_rows: u32) -> Self {
         Self { page_rows, ..self }
     }
 
-    /// A session on the tables of a keyspace.
+    /// Creates a session for the tables of a keyspace.
     pub fn session<S: Store>(&self, store: S, keyspace: KeyspaceId) -> Session<S> {
         Session {
             link: Link { store, keyspace, is_interrupted: Arc::default() },
@@ -83,7 +83,7 @@ enum State<S: Store> {
     Failed,
 }
 
-/// A sequence of statements. An open transaction is rolled back when the session is dropped.
+/// A SQL session, which executes statements in sequence. Dropping it rolls back an open transaction.
 #[derive(Debug)]
 pub struct Session<S: Store> {
     link: Link<S>,
@@ -92,7 +92,7 @@ pub struct Session<S: Store> {
 }
 
 impl<S: Store> Session<S> {
-    /// Runs further statements in a transaction of the caller, which must not have written any row yet.
+    /// Executes subsequent statements in the caller's transaction, which must not have written any row yet.
     #[doc(hidden)]
     pub fn attach(&mut self, txn: TxnHandle) {
         self.state = State::Open(Transaction::interactive(&self.link, txn, &self.engine.memory));
@@ -106,20 +106,21 @@ impl<S: Store> Session<S> {
         }
     }
 
-    /// Returns whether `BEGIN` has not been followed by `COMMIT` or `ROLLBACK`.
+    /// Returns whether a transaction is open.
     pub fn is_in_transaction(&self) -> bool {
         !matches!(self.state, State::Idle)
     }
 
-    /// A flag for any thread. While it is set, statements end before their next call.
+    /// Returns a flag that any thread can set to interrupt statements. While it is set, they stop before their next
+    /// request.
     pub fn interruption(&self) -> Arc<AtomicBool> {
         Arc::clone(&self.link.is_interrupted)
     }
 
-    /// The tables, in the order of their names.
+    /// Lists the tables, sorted by name.
     ///
     /// # Errors
-    /// Those of the store. *Nothing was changed.*
+    /// Fails if the table definitions cannot be read. *Nothing was changed.*
     pub async fn tables(&self) -> Outcome<Vec<Table>, S> {
         Ok(self.new_catalog().await?.tables.values().map(|table| Table::clone(table)).collect())
     }
@@ -132,18 +133,18 @@ impl<S: Store> Session<S> {
         Ok(catalog)
     }
 
-    /// Parses one statement and runs it.
+    /// Parses and executes one statement, binding `parameters` to its placeholders.
     ///
     /// # Errors
-    /// As [`Session::run`].
+    /// Fails if the statement cannot be parsed, or for the same reasons as [`Session::run`].
     pub async fn query(&mut self, text: &str, parameters: &[Scalar]) -> Outcome<Rows<S>, S> {
         self.run(&Statement::parse(text)?, parameters).await
     }
 
-    /// Runs a statement, and returns as soon as it has its first rows.
+    /// Executes a parsed statement, and returns as soon as its first rows are available.
     ///
     /// # Errors
-    /// [`Error`](crate::Error). Within a transaction, all but a [`Mistake`](crate::Mistake) roll that back.
+    /// In a transaction, any error other than a [`Mistake`](crate::Mistake) rolls the transaction back.
     pub async fn run(
         &mut self,
         statement: &Statement,

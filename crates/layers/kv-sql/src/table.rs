@@ -20,7 +20,7 @@ const COLUMNS_MAX: usize = 256;
 /// Ends a definition in the old syntax whose added columns get the new rules. Both rules read text alike.
 const V2_COMMENT: &str = " /* v2 */";
 
-/// A view of the keys below a prefix.
+/// A SQL table: a view of the keys under a prefix.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Table {
     /// The name, in lower case.
@@ -39,9 +39,9 @@ pub struct Table {
 pub struct TableColumn {
     /// The name as it was declared.
     pub name: String,
-    /// The type.
+    /// The type of the column.
     pub kind: ColumnType,
-    /// True if SQL cannot write NULL to it.
+    /// Whether SQL rejects writing NULL to this column.
     pub is_required: bool,
     /// True for the primary key, and for the built-in column `key`.
     pub is_key: bool,
@@ -101,10 +101,10 @@ impl Table {
         table
     }
 
-    /// The table that a `CREATE TABLE` statement would create.
+    /// Parses a `CREATE TABLE` statement, without creating the table.
     ///
     /// # Errors
-    /// If the text is not such a statement.
+    /// Fails if `text` is not a valid `CREATE TABLE` statement.
     pub fn parse(text: &str) -> Result<Self, Mistake> {
         match Statement::parse(text)?.command {
             Command::Define { definition: Definition::CreateTable(mut table), .. } => {
@@ -165,7 +165,7 @@ impl Table {
         flaw(at, message)
     }
 
-    /// The beginning of its keys.
+    /// Returns the prefix of the table's keys.
     pub fn prefix(&self) -> &str {
         &self.prefix
     }
@@ -271,7 +271,7 @@ impl Table {
         Some(steps)
     }
 
-    /// The cluster format that the table requires; none if release 0.3.0 can use it.
+    /// Returns the format version that the table requires, or `None` if release 0.3.0 can use it.
     pub fn required_level(&self) -> Option<FormatLevel> {
         let is_new = |column: &TableColumn| column.is_required || column.kind != column.kind.base();
         self.columns[1..].iter().any(is_new).then_some(FormatLevel::JSON_V2)

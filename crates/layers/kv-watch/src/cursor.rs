@@ -16,12 +16,12 @@ use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use crate::watch::Subject;
 
-/// A position between two commits of a keyspace. To store one, prefer a [`ScopedCursor`].
+/// A position in a keyspace's change feed, from which a watch can resume. To store one, prefer a [`ScopedCursor`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Cursor {
     /// The keyspace.
     pub keyspace: KeyspaceId,
-    /// The version up to which all changes were seen.
+    /// The version up to which all changes have been delivered.
     pub version: Timestamp,
 }
 

@@ -30,7 +30,7 @@ use crate::dropped::Tombstone;
 use crate::watch::shard_count;
 use crate::{PAUSE, schema, set_feed};
 
-/// The most keys of a lease. Its end takes three operations for each, in one transaction.
+/// The maximum number of keys attached to a lease. Revoking it takes three operations per key, in one transaction.
 pub const LEASE_KEYS_MAX: usize = 2_048;
 /// The longest key of a lease, so that this transaction stays below its limit of bytes.
 pub const LEASED_KEY_BYTES_MAX: usize = 1_024;
@@ -42,10 +42,10 @@ const ATTEMPTS_TIME: Duration = Duration::from_secs(10);
 /// The reads of versions that are under way at a time.
 const READS_MAX: usize = 64;
 
-/// The leases and locks of a cluster. All errors are those of the store, and say whether anything was changed.
+/// The low-level API for leases and locks. Errors come from the store, and say whether anything was changed.
 #[derive(Clone, Debug)]
 pub struct Leases<S> {
-    /// The store, with the rights of the caller.
+    /// The store, which acts with the caller's permissions.
     pub store: S,
     /// The id of `kv.system`.
     pub system: KeyspaceId,
@@ -57,11 +57,11 @@ pub struct Leases<S> {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct LeaseInfo {
-    /// The time for which it lasts after each renewal.
+    /// The TTL, which restarts at each renewal.
     pub lifetime: Duration,
-    /// The rest of that. An outage of the whole cluster does not count.
+    /// The remaining TTL. An outage of the whole cluster does not count.
     pub left: Duration,
-    /// The keys that it owns, without its places at locks.
+    /// The keys attached to the lease, excluding its entries in lock queues.
     pub keys: Vec<Key>,
 }
 
@@ -142,7 +142,7 @@ pub(crate) fn lease_of(key: &[u8]) -> Option<LeaseId> {
 }
 
 impl<S: Store + 'static> Leases<S> {
-    /// Finds `kv.system`. The first use in a cluster makes it and its feed, which also starts the reaper.
+    /// Opens the API. The first use in a cluster creates `kv.system` and its change feed, which starts lease expiry.
     pub async fn open(store: S) -> Result<Self, S::Error> {
         let find = async || {
             Ok::<_, S::Error>(catalog::keyspaces(&store).await?.catalog.named(lease::KEYSPACE)?.id)
@@ -172,7 +172,7 @@ impl<S: Store + 'static> Leases<S> {
         Key { keyspace: self.system, bytes }
     }
 
-    /// Makes a lease of the caller. `number` must be random.
+    /// Creates a lease with the TTL `lifetime`, owned by the caller. `number` must be random.
     pub async fn grant(&self, number: u64, lifetime: Duration) -> Result<LeaseId, S::Error> {
         if !LIFETIMES.contains(&lifetime) {
             return Err(ErrorKind::OutOfRange
@@ -191,7 +191,7 @@ impl<S: Store + 'static> Leases<S> {
         Ok(id)
     }
 
-    /// Lets the lifetime of a lease begin anew, and returns it.
+    /// Restarts the TTL of a lease, and returns the TTL.
     pub async fn renew(&self, id: LeaseId) -> Result<Duration, S::Error> {
         let key: Key = self.own(id.key());
         let found = answer::found(self.store.call(Call::Get { key: key.clone() }).await?);
@@ -204,8 +204,8 @@ impl<S: Store + 'static> Leases<S> {
         }
     }
 
-    /// Renews a lease that was granted or renewed at `since`, and returns when it is lost: it has ended, or no renewal
-    /// was answered within its lifetime.
+    /// Keeps renewing a lease that was granted or last renewed at `since`. Returns when the lease is lost: it has
+    /// ended, or no renewal was acknowledged within its TTL.
     pub async fn keep(&self, id: LeaseId, lifetime: Duration, since: Instant) {
         self.keep_with(id, lifetime, since, |_| {}).await;
     }
@@ -240,7 +240,7 @@ impl<S: Store + 'static> Leases<S> {
         }
     }
 
-    /// The state of a lease.
+    /// Returns the TTL and the attached keys of a lease.
     pub async fn inspect(&self, id: LeaseId) -> Result<LeaseInfo, S::Error> {
         let at: Timestamp = catalog::timestamp(&self.store).await?;
         let found =
@@ -259,7 +259,7 @@ impl<S: Store + 'static> Leases<S> {
         })
     }
 
-    /// Gives a key to a lease, from the commit of `txn` on, which must write the key.
+    /// Attaches a key to a lease when `txn` commits. The transaction must write the key.
     pub async fn attach(&self, txn: TxnHandle, id: LeaseId, key: &Key) -> Result<(), S::Error> {
         check_key(key)?;
         if self.read(txn, TxnOp::Get { key: self.own(id.key()) }).await?.is_none()
@@ -326,12 +326,12 @@ impl<S: Store + 'static> Leases<S> {
         Ok(answer::description(&self.output(Call::Txn { txn, op }).await?))
     }
 
-    /// Sets a key that ends with a lease, unless it is written again before. Returns its version.
+    /// Writes a key that is deleted when the lease ends, unless it is written again first. Returns its version.
     pub async fn put(&self, id: LeaseId, key: Key, value: Bytes) -> Result<Timestamp, S::Error> {
         self.put_attached(id, &key, &value, false).await
     }
 
-    /// Sets a key that ends with a lease, unless it is replaced before. Returns its version.
+    /// Writes a key that is deleted when the lease ends, unless it is replaced first. Returns its version.
     pub async fn put_sticky(
         &self,
         id: LeaseId,
@@ -360,7 +360,7 @@ impl<S: Store + 'static> Leases<S> {
         Ok(self.transact(attempt).await?.1.unwrap_or_default())
     }
 
-    /// Ends a lease with its keys. Returns false if it had ended before.
+    /// Revokes a lease and deletes its keys. Returns `false` if it had already ended.
     pub async fn revoke(&self, id: LeaseId) -> Result<bool, S::Error> {
         Ok(self.revoke_with_version(id).await?.is_some())
     }

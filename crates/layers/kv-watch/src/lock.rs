@@ -25,17 +25,17 @@ use crate::watch::{Event, Subject, Watch};
 const NAME_BYTES_MAX: usize = 512;
 const VALUE_BYTES_MAX: usize = 4_096;
 
-/// A place in the line of a lock.
+/// An entry in a lock's wait queue. The first entry holds the lock.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Place {
-    /// The lock, which has the keyspace and the rights of a key.
+    /// The name of the lock. Keyspaces and permissions apply to it as to a key.
     pub name: Key,
-    /// The lease with which the place ends.
+    /// The lease that owns the entry. The entry is removed when the lease ends.
     pub lease: LeaseId,
     /// The fencing token: higher than those of all earlier holders.
     pub token: Timestamp,
-    /// The value that it shows.
+    /// The value published with the entry.
     pub value: Bytes,
 }
 
@@ -67,7 +67,7 @@ fn not_holder(name: &Key, token: Timestamp) -> ValueError {
 }
 
 impl<S: Store + 'static> Leases<S> {
-    /// The line of a lock at a timestamp, the holder first.
+    /// Returns the wait queue of a lock at a timestamp, starting with the holder.
     pub async fn line(&self, name: &Key, at: Timestamp) -> Result<Vec<Place>, S::Error> {
         check(name, b"")?;
         let rows: Vec<Row> = self.scan(lease::line(name), at).await?;
@@ -76,7 +76,8 @@ impl<S: Store + 'static> Leases<S> {
         Ok(line)
     }
 
-    /// Takes a place at the end of the line. A lease that has one keeps it, so the call can be repeated.
+    /// Joins the end of a lock's wait queue. A lease that is already queued keeps its position, so this is safe to
+    /// retry.
     pub async fn enter(&self, name: &Key, lease: LeaseId, value: Bytes) -> Result<Place, S::Error> {
         check(name, &value)?;
         let (key, new): (&Key, &Bytes) = (&self.own(key_of(name, lease)), &value);
@@ -96,7 +97,7 @@ impl<S: Store + 'static> Leases<S> {
         Ok(Place { name: name.clone(), lease, token, value })
     }
 
-    /// Waits until a place is the first. The call can be repeated after an error that may pass.
+    /// Waits until `place` holds the lock. You can call it again after a retryable error.
     pub async fn wait_for_turn(&self, place: &Place) -> Result<(), S::Error> {
         let mut at: Timestamp = catalog::timestamp(&self.store).await?;
         loop {
@@ -114,7 +115,7 @@ impl<S: Store + 'static> Leases<S> {
         }
     }
 
-    /// The holder of a lock, as soon as its token differs from `known`.
+    /// Waits until the holder's fencing token differs from `known`, and returns the holder.
     pub async fn next_holder(
         &self,
         name: &Key,
@@ -160,7 +161,7 @@ impl<S: Store + 'static> Leases<S> {
         }
     }
 
-    /// Leaves the line, as holder or as waiter. Returns false if the place was gone before.
+    /// Releases the lock or leaves its wait queue. Returns `false` if the entry was already gone.
     pub async fn leave(
         &self,
         name: &Key,
@@ -181,7 +182,7 @@ impl<S: Store + 'static> Leases<S> {
         Ok(self.transact(attempt).await?.0)
     }
 
-    /// Lets `txn` commit only while `token` holds the lock. After an error the transaction must not be committed.
+    /// Allows `txn` to commit only while the fencing token `token` holds the lock. After an error, do not commit `txn`.
     pub async fn guard(
         &self,
         txn: TxnHandle,

@@ -12,9 +12,9 @@ use kv_types::values::{Op, Output, StringOp};
 use crate::lease::{Attachment, LEASE_KEYS_MAX, Leases, check_key, ended, full};
 
 impl<S: Store + 'static> Leases<S> {
-    /// Gives keys to a lease, from the commit of `txn` on, which must write them.
+    /// Attaches keys to a lease when `txn` commits. The transaction must write them.
     ///
-    /// Returns false if the lease may be full. The caller must then roll back, call [`Leases::recount`], and retry.
+    /// Returns `false` if the lease may be full. The caller must then roll back, call [`Leases::recount`], and retry.
     pub async fn attach_all(
         &self,
         txn: TxnHandle,
@@ -36,7 +36,7 @@ impl<S: Store + 'static> Leases<S> {
         Ok(count <= LEASE_KEYS_MAX as i64)
     }
 
-    /// Forgets the keys that a lease no longer owns, and fails if it still has no room for `keys`.
+    /// Removes the keys that a lease no longer owns from its count, and fails if `keys` would still exceed its limit.
     pub async fn recount(&self, id: LeaseId, keys: &[Key]) -> Result<(), S::Error> {
         let attempt = |txn: TxnHandle| async move {
             // This lock keeps all writers out, so no key is attached again while its row is deleted.

@@ -33,27 +33,28 @@ const SNAPSHOT_PAGE: PageLimit = PageLimit { rows: 1_000, bytes: 256 * 1024 };
 
 type Pending<T, S> = Option<Pin<Box<dyn Future<Output = Result<T, <S as Store>::Error>> + Send>>>;
 
-/// The keys of a watch.
+/// The keys to watch.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Subject {
-    /// One key, which needs one shard.
+    /// A single key. The watch reads one shard.
     Key(Bytes),
-    /// All keys that begin like this. A prefix with a whole `{tag}` needs one shard, and any other one all.
+    /// All keys with this prefix. The watch reads one shard if the prefix contains a complete `{tag}`, and all shards
+    /// otherwise.
     Prefix(Bytes),
 }
 
 impl Subject {
-    /// One key.
+    /// Watches a single key.
     pub fn key(key: impl Into<Bytes>) -> Self {
         Self::Key(key.into())
     }
 
-    /// The keys with a prefix; an empty one is the whole keyspace.
+    /// Watches all keys with a prefix. An empty prefix watches the whole keyspace.
     pub fn prefix(prefix: impl Into<Bytes>) -> Self {
         Self::Prefix(prefix.into())
     }
 
-    /// Returns whether a key is one of them.
+    /// Returns whether `key` is watched.
     pub fn contains(&self, key: &[u8]) -> bool {
         match self {
             Self::Key(own) => own == key,
@@ -75,17 +76,17 @@ impl Subject {
     }
 }
 
-/// The beginning of a watch.
+/// Where a watch starts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Start {
-    /// All commits that follow the call.
+    /// Deliver all commits from now on.
     Now,
-    /// The keys as they are at the call, and then all commits that follow.
+    /// Deliver the current state of the keys, and then all later commits.
     Snapshot,
-    /// All commits behind a version.
+    /// Deliver all commits after this version.
     After(Timestamp),
-    /// All commits that the watch which gave the cursor had not given.
+    /// Resume an earlier watch: deliver all commits after its cursor.
     Cursor(Cursor),
     /// Like `Cursor`, but rejects a cursor of another cluster, key or prefix.
     Resume(ScopedCursor),
@@ -95,20 +96,20 @@ pub enum Start {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Commit {
-    /// The version that the keys have now.
+    /// The commit timestamp, which is the new version of the keys.
     pub version: Timestamp,
-    /// Those of its changes that are watched, in the order of their keys.
+    /// The changes to watched keys, sorted by key.
     pub changes: Vec<Change>,
 }
 
-/// The next step of a watch.
+/// An event delivered by a watch.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Event {
-    /// A page of the snapshot: keys with their versions. The first other event ends the snapshot.
+    /// A page of the initial snapshot: keys with their versions. The snapshot is complete at the first other event.
     Snapshot(Vec<(Timestamp, Change)>),
-    /// A commit, and the cursor behind it.
+    /// A commit, and the cursor from which to resume after it.
     Commit(Commit, Cursor),
-    /// A mark: all commits up to this cursor were given. One comes first, and then about one a second.
+    /// All commits up to this cursor have been delivered. A watch sends this first, and then about once per second.
     Progress(Cursor),
 }
 

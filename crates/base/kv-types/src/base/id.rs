@@ -27,16 +27,16 @@ macro_rules! number {
 }
 
 number!(
-    /// A node of the cluster. Chosen by the operator, at least 1, never reused.
+    /// The ID of a node. IDs start at 1 and are never reused.
     NodeId, u64, "n"
 );
 impl NodeId {
-    /// Stands for the id of a node that has not been given one yet.
+    /// A placeholder for a node that has not been assigned an ID yet.
     pub const UNKNOWN: Self = Self(0);
 }
 
 number!(
-    /// A shard, which is one Raft group. 0 is the meta group; user shards are `1..=Q`.
+    /// The ID of a shard, which is one Raft group. 0 is the meta group; user shards are `1..=Q`.
     ShardId, u32, "s"
 );
 number!(
@@ -52,12 +52,11 @@ number!(
     LogIndex, u64, ""
 );
 number!(
-    /// A timestamp of the oracle: the commit timestamp of a write, and so the version of a key.
-    /// Zero is below every write.
+    /// A cluster timestamp. The commit timestamp of a write is also the version of the keys that it wrote.
+    /// Zero is lower than every version.
     ///
-    /// The upper 46 bits are milliseconds since 1970 (UTC), the lower [`Timestamp::COUNTER_BITS`]
-    /// count within a millisecond. Order never depends on any clock: the oracle issues each
-    /// timestamp above all before it, whatever its clock says.
+    /// The upper 46 bits are Unix time in milliseconds, and the lower [`Timestamp::COUNTER_BITS`] bits are a
+    /// logical counter. Ordering never depends on a clock: the timestamp oracle issues strictly increasing values.
     Timestamp, u64, ""
 );
 number!(
@@ -73,8 +72,7 @@ number!(
     RequestHandle, u64, "q"
 );
 number!(
-    /// A keyspace: a set of keys with one kind and one partition function. 0 is the default
-    /// keyspace.
+    /// The ID of a keyspace, whose keys share a consistency model and a partition function. 0 is the default keyspace.
     KeyspaceId, u32, "k"
 );
 number!(
@@ -93,9 +91,9 @@ number!(
 );
 
 impl ShardId {
-    /// The meta group: cluster id, members and the map of all shards. No key hashes to it.
+    /// The meta group, which stores the cluster ID, the members and the shard map. No key hashes to it.
     pub const META: Self = Self(0);
-    /// No shard: the log and the rows that each node has for itself, for eventual keyspaces.
+    /// A pseudo-shard for the log and rows that each node keeps locally for eventual keyspaces.
     pub const LOCAL: Self = Self(u32::MAX);
 }
 
@@ -122,26 +120,25 @@ impl Term {
 }
 
 impl Timestamp {
-    /// Above every timestamp that is ever issued: a read at it sees the newest version.
+    /// A timestamp greater than any that is ever issued. A read at this timestamp sees the latest version.
     pub const MAX: Self = Self(u64::MAX);
-    /// The number of bits that count within a millisecond.
+    /// The number of low bits that form the logical counter within a millisecond.
     pub const COUNTER_BITS: u32 = 18;
 
-    /// The first timestamp of a millisecond, counted since 1970. A number that does not fit counts
-    /// as the last millisecond.
+    /// Returns the first timestamp of a Unix time in milliseconds. A time that is too large saturates.
     #[must_use]
     pub const fn at_millis(unix_ms: u64) -> Self {
         let ms_max = u64::MAX >> Self::COUNTER_BITS;
         Self((if unix_ms < ms_max { unix_ms } else { ms_max }) << Self::COUNTER_BITS)
     }
 
-    /// The millisecond of its clock part.
+    /// Returns the wall-clock part as Unix time in milliseconds.
     #[must_use]
     pub const fn millis(self) -> u64 {
         self.0 >> Self::COUNTER_BITS
     }
 
-    /// The timestamp `count` after this one.
+    /// Returns this timestamp advanced by `count` logical ticks.
     #[must_use]
     pub const fn after(self, count: u64) -> Self {
         Self(self.0.saturating_add(count))

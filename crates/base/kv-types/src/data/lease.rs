@@ -34,12 +34,12 @@ pub const MARKED: &str = "marked";
 /// The bytes of a lock's tag.
 const TAG_BYTES: usize = 10;
 
-/// The name of a lease. Only its user and administrators may use it.
+/// The ID of a lease. Only the lease's owner and administrators may use it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct LeaseId {
-    /// The user who has made it.
+    /// The user who created the lease.
     pub user: UserId,
-    /// A random number, so that no name is given twice.
+    /// A random number that makes the ID unique.
     pub number: u64,
 }
 
@@ -68,22 +68,22 @@ impl FromStr for LeaseId {
 }
 
 impl LeaseId {
-    /// The key of the lease.
+    /// Returns the key in `kv.system` that stores the lease.
     pub fn key(self) -> Bytes {
         format!("{LEASES}{{{self}}}").into()
     }
 
-    /// The key of its count, with which the keys of its rows begin.
+    /// Returns the key that stores the lease's key count. It is also the prefix of the lease's rows.
     pub fn rows(self) -> Bytes {
         format!("{LEASED}{{{self}}}").into()
     }
 
-    /// The key of the row that names one of its keys.
+    /// Returns the key of the row that records an attached key.
     pub fn row(self, key: &Key) -> Bytes {
         [&self.rows()[..], &key.keyspace.0.to_be_bytes(), &key.bytes].concat().into()
     }
 
-    /// The lease to which a key of `kv.system` belongs, and the length of the beginning that says so.
+    /// Returns the lease that a key in `kv.system` belongs to, and the length of the prefix that identifies it.
     pub fn of(key: &[u8]) -> Option<(Self, usize)> {
         let rest: &[u8] = [LEASES, LEASED].iter().find_map(|it| key.strip_prefix(it.as_bytes()))?;
         let end: usize = rest.iter().position(|byte| *byte == b'}')?;

@@ -20,21 +20,21 @@ use crate::values::op::Op;
 use crate::values::output::Done;
 pub use key::{KEY_BYTES_MAX, Key, VALUE_BYTES_MAX, Value};
 
-/// A value together with the version that a read saw.
+/// The result of a read: a value and its version.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Found {
-    /// Version of the write that made the value.
+    /// The commit timestamp of the write that stored the value.
     pub version: Timestamp,
     /// The value.
     pub value: Value,
 }
 
-/// All keys from one to another, whether they exist or not.
+/// A half-open range of keys, from `start` (inclusive) to `end` (exclusive).
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct KeyRange {
-    /// The first key in it.
+    /// The inclusive start of the range.
     pub start: Key,
-    /// The first key after the range; without one the range has no end.
+    /// The exclusive end of the range, or `None` if it is unbounded.
     pub end: Option<Key>,
 }
 
@@ -62,27 +62,27 @@ pub enum Direction {
     Backward,
 }
 
-/// Limits of a page of a scan. The first key of a page always fits, however large it is.
+/// The size limits of one page of a scan. A page always includes its first key, however large it is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PageLimit {
-    /// Keys.
+    /// The maximum number of keys.
     pub rows: u32,
-    /// Bytes of keys and values.
+    /// The maximum total size of keys and values, in bytes.
     pub bytes: u32,
 }
 
 impl PageLimit {
-    /// The most that a page may hold: 10,000 keys, 4 MiB.
+    /// The largest allowed page: 10,000 keys and 4 MiB.
     pub const MAX: Self = Self { rows: 10_000, bytes: 4 * 1024 * 1024 };
 
-    /// The limit, or the most that a page may hold if that is less; at least one key.
+    /// Caps the limits at [`Self::MAX`], and raises the number of keys to at least one.
     #[must_use]
     pub fn clamped(self) -> Self {
         Self { rows: self.rows.clamp(1, Self::MAX.rows), bytes: self.bytes.min(Self::MAX.bytes) }
     }
 }
 
-/// A key that exists, with what it holds.
+/// A key with its value and version, returned by a scan.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Row {
     /// The key.
@@ -91,12 +91,12 @@ pub struct Row {
     pub found: Found,
 }
 
-/// A part of a scan.
+/// One page of a scan.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Page {
-    /// Keys that exist, in order.
+    /// The keys and their values, in scan order.
     pub rows: Vec<Row>,
-    /// The key at which the next page begins; none at the end of the range.
+    /// The key at which the next page starts, or `None` at the end of the range.
     pub next: Option<Key>,
 }
 
@@ -112,7 +112,7 @@ pub enum Expect {
 }
 
 impl Expect {
-    /// Returns whether a key that holds `found`, or does not exist, meets the condition.
+    /// Returns whether the condition holds for a key whose state is `found`, where `None` means absent.
     pub fn is_met(&self, found: Option<&Found>) -> bool {
         match (self, found) {
             (Self::Absent, found) => found.is_none(),

@@ -43,8 +43,7 @@ pub const WRITE_BYTES_MAX: usize = 16 * 1024 * 1024;
 /// Ranges that one transaction may have locked on one shard: one for each part of a scan.
 pub const RANGES_PER_SHARD_MAX: usize = 128;
 
-/// The version under which a transaction reads its own writes, which get their real version at the
-/// commit.
+/// The placeholder version that a transaction sees for its own writes. They get their real version at commit.
 pub const VERSION_BUFFERED: Timestamp = Timestamp(0);
 
 /// One attempt of a transaction.
@@ -237,38 +236,36 @@ pub struct Decided {
     pub participants: Vec<ShardId>,
 }
 
-/// The reason for which a transaction was aborted. *None of it took effect.* It is safe to run it
-/// again from the beginning.
+/// The reason why a transaction was aborted. *None of it took effect.* It is safe to retry it from the beginning.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum AbortReason {
     /// The transaction was part of a deadlock.
     #[error("deadlock of {} transactions; this one was the youngest", cycle.len())]
     Deadlock {
-        /// The transactions of the deadlock: each waited for the next, and the last for the first,
-        /// which is this one.
+        /// The transactions in the cycle, starting with this one. Each waited for the next, and the last for the first.
         cycle: Vec<TxnId>,
     },
-    /// The transaction did not get a lock in time.
+    /// The transaction timed out while waiting for a lock.
     #[error("timed out waiting for a lock")]
     LockTimeout,
-    /// The leader of a shard gave up the transaction's locks, because the coordinator was silent
-    /// for too long; or the shard has forgotten the session.
+    /// A shard's leader released the transaction's locks because the coordinator was unresponsive for too long, or the
+    /// shard no longer knows the session.
     #[error("its locks on {shard} expired because the client stopped sending heartbeats")]
     LocksLost {
         /// The shard.
         shard: ShardId,
     },
-    /// The anchor decided to abort before the commit arrived: the coordinator was silent for too
-    /// long, there was a question about the outcome, or a value that was read has expired.
+    /// The deciding shard aborted the transaction before the commit arrived: the coordinator was unresponsive for too
+    /// long, a client looked up the outcome, or a value that the transaction read has expired.
     #[error(
         "it was abandoned before it committed, because it timed out or a key that it read expired (if keys \
          expire constantly, scan and write them in smaller batches)"
     )]
     GivenUp,
-    /// The transaction exceeded the time that it may take.
+    /// The transaction exceeded its maximum duration.
     #[error("it exceeded the maximum transaction duration")]
     TooOld,
-    /// A shard has a new leader, which does not know the transaction's locks there.
+    /// A shard elected a new leader, which does not have the transaction's locks.
     #[error("its locks on {shard} were lost in a leader change")]
     LeaderChanged {
         /// The shard.

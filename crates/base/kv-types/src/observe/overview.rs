@@ -16,23 +16,23 @@ use super::sightings::{Sighting, Sightings};
 use crate::cluster::ShardEntry;
 use crate::id::{Address, NodeId, ShardId};
 
-/// The whole cluster at a glance.
+/// A summary of the health and recent activity of a cluster.
 #[derive(Clone, Debug, Serialize)]
 #[non_exhaustive]
 pub struct Overview {
     /// The name of the cluster.
     pub cluster: String,
-    /// The findings, the weightiest first.
+    /// The problems and notes found, most severe first.
     pub findings: Vec<Finding>,
     /// The members.
     pub nodes: Vec<NodeView>,
     /// The shards.
     pub shards: Vec<ShardView>,
-    /// The work of all members in the last seconds.
+    /// The activity of all nodes in the last few seconds.
     pub now: Activity,
-    /// The same for each second, the newest first.
+    /// The activity per second, newest first.
     pub history: Vec<Activity>,
-    /// The keys for which requests wait, the longest waits first.
+    /// The contended keys, longest wait first.
     pub locks: Vec<HotLock>,
     /// The slow requests, the newest first.
     pub slow: Vec<SlowOperation>,
@@ -121,7 +121,7 @@ pub struct ShardView {
 }
 
 impl Overview {
-    /// Draws the conclusions.
+    /// Builds the overview from the reports of the nodes.
     pub fn new(all: &Sightings) -> Self {
         let (findings, running) = (findings::of(all), all.running());
         let shards: Vec<ShardView> =
@@ -148,7 +148,7 @@ impl Overview {
         }
     }
 
-    /// Returns whether no finding is more than a note.
+    /// Returns whether there are no findings more severe than a note.
     pub fn is_healthy(&self) -> bool {
         self.findings.iter().all(|finding| finding.severity == Severity::Note)
     }

@@ -20,57 +20,56 @@ pub const RECENT_SECONDS: usize = 3;
 /// The time without an answer after which a link counts as cut: longer than an election.
 pub(super) const SILENCE_MICROS: u64 = 1_500_000;
 
-/// One node's account of its recent work. It complements the node's status, and is empty for a node of
-/// the first release.
+/// A node's report of its recent activity, which complements its status. It is empty for a node of the first release.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 #[non_exhaustive]
 pub struct Report {
-    /// The wall clock, in milliseconds since 1970.
+    /// The node's wall clock, as Unix time in milliseconds.
     pub unix_ms: Option<u64>,
     /// The time since the node started.
     pub uptime_seconds: u64,
-    /// The facts that only the driver knows.
+    /// Information about the host, which the node's runtime supplies.
     pub host: Host,
-    /// The last whole seconds, the newest first.
+    /// The activity in each of the last full seconds, newest first.
     pub history: Vec<Second>,
-    /// The age of the oldest append that is not durable.
+    /// The age of the oldest log write that is not yet durable, in microseconds.
     pub unsynced_micros: u64,
-    /// The other members.
+    /// The node's contact with each other member.
     pub peers: Vec<PeerContact>,
-    /// The slow requests that still wait, and then the last ones that have ended, the newest first.
+    /// The slow requests in progress, followed by the most recently completed ones, newest first.
     pub slow: Vec<SlowOperation>,
-    /// The keys for which requests have waited longest in the last seconds.
+    /// The keys with the longest lock waits in the last few seconds.
     pub locks: Vec<HotLock>,
-    /// The number of requests that are not answered yet.
+    /// The number of requests in progress.
     pub request_count: u64,
-    /// The number of them that wait for a lock.
+    /// The number of requests that are waiting for a lock.
     pub lock_waiter_count: u64,
     /// The number of prepared transactions on the shards that the node leads.
     pub in_doubt_count: u64,
-    /// The number of keys of eventual keyspaces that it remembers to push to homes that have missed them.
+    /// The number of hints: keys of eventual keyspaces that the node must deliver to replicas that missed them.
     pub hint_count: u64,
-    /// The number of such keys that it holds in place of their homes.
+    /// The number of keys of eventual keyspaces that the node holds on behalf of other nodes.
     pub stray_count: u64,
-    /// The age of the oldest of them.
+    /// The age of the oldest prepared transaction, in microseconds.
     pub in_doubt_micros: u64,
-    /// The shards that the node leads and refuses, because their replicas differ.
+    /// The shards that the node leads but does not serve, because their replicas have diverged.
     pub diverged: Vec<ShardId>,
-    /// The members of which the node has lately turned a second process away, with the address of that.
+    /// The members for which the node recently rejected a duplicate process, with that process's address.
     pub twins: Vec<(NodeId, Address)>,
-    /// At the leader of the meta group: the indexes.
+    /// The state of the indexes. Only the meta leader reports it.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub indexes: Vec<IndexReport>,
-    /// True if the node lets everybody do everything, although it has users, TLS or a port for other machines.
+    /// Whether the node allows everything without a login, although it has users, TLS or a port open to other machines.
     #[serde(skip_serializing_if = "is_default")]
     pub is_open: bool,
-    /// The questions of watches that the node holds.
+    /// The number of pending watch requests.
     #[serde(skip_serializing_if = "is_default")]
     pub watch_count: u64,
-    /// The expired keys that the node's replicas have removed.
+    /// The number of expired keys that the node's replicas have removed.
     #[serde(skip_serializing_if = "is_default")]
     pub expired_count: u64,
-    /// The oldest prepared transaction that writes in a keyspace with a feed.
+    /// The oldest prepared transaction that writes to a keyspace with a change feed.
     #[serde(skip_serializing_if = "is_default")]
     pub feed_holdup: Option<Holdup>,
     /// The shards in which the node is a voter, but too far behind to help commit new writes.
@@ -82,10 +81,10 @@ pub struct Report {
     /// Set while the node avoids leadership because it is slow, and for a while afterwards.
     #[serde(skip_serializing_if = "is_default")]
     pub demotion: Option<Demotion>,
-    /// The zones as far as the node knows them; none if there never was one.
+    /// The zones known to the node, or `None` if the cluster has never had any.
     #[serde(skip_serializing_if = "is_default")]
     pub zones: Option<Zones>,
-    /// At the leader of the meta group: the state of cluster time.
+    /// The state of cluster time. Only the meta leader reports it.
     #[serde(skip_serializing_if = "is_default")]
     pub time: Option<TimeHealth>,
 }
@@ -155,7 +154,7 @@ impl Report {
         self.history.iter().take(RECENT_SECONDS)
     }
 
-    /// Leaves out the keys, for readers who may not see data.
+    /// Removes all keys from the report, for users who may not read data.
     pub fn hide_keys(&mut self) {
         self.slow.iter_mut().for_each(|slow| slow.key = None);
         self.locks.iter_mut().for_each(|lock| lock.key = None);

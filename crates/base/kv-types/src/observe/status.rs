@@ -11,37 +11,36 @@ use crate::group::{Configuration, Role};
 use crate::id::{Address, ClusterId, Incarnation, LogId, LogIndex, NodeId, ShardId, Term};
 use crate::storage::{LogCounters, StorageDamage};
 
-/// The state of a node as it describes itself.
+/// The status that a node reports about itself.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Status {
-    /// The node.
+    /// The ID of the node.
     pub node: NodeId,
-    /// The incarnation of the node.
+    /// The incarnation of the node, which identifies its data directory.
     pub incarnation: Incarnation,
     /// The name of the cluster.
     pub cluster_name: String,
-    /// The id of the cluster; none before it is formed.
+    /// The ID of the cluster, or `None` before the cluster is bootstrapped.
     pub cluster: Option<ClusterId>,
-    /// The damage of the stored data, until all of it is repaired. Before the repair has begun,
-    /// `shards` is empty.
+    /// Any corruption of the stored data, until it is fully repaired. `shards` is empty until the repair begins.
     pub damage: Option<Box<StorageDamage>>,
-    /// True if the disk is so full that the node writes only what makes room.
+    /// Whether the disk is so full that the node accepts only writes that free space.
     pub is_full: bool,
     /// The replicas of the node, by shard.
     pub shards: Vec<ShardStatus>,
-    /// The other members as this node believes them to be, by id.
+    /// This node's view of the other members, ordered by ID.
     pub peers: Vec<PeerStatus>,
     /// Counters of the log since the process started.
     pub log: Box<LogCounters>,
     /// The number of frames dropped since the process started.
     pub ignored_frame_count: u64,
-    /// Bytes of the writes and steps that wait for locks, for timestamps, or to be applied.
+    /// The bytes of writes and transaction steps that are waiting for locks, for timestamps or to be applied.
     pub pending_bytes: u64,
 }
 
 impl Status {
-    /// Returns whether the node has a replica of the shard that knows its leader. A node that answers an observer
-    /// may still be cut off from the leader, or may not have created the replica yet.
+    /// Returns whether the node has a replica of the shard that knows its leader. A reachable node may still be
+    /// partitioned from the leader, or may not have created the replica yet.
     pub fn knows_leader_of(&self, shard: ShardId) -> bool {
         self.shards.iter().any(|held| held.shard == shard && held.leader.is_some())
     }

@@ -10,14 +10,14 @@ use serde::{Deserialize, Serialize};
 use super::kinds::{Ending, Operation, Stage};
 use crate::id::ShardId;
 
-/// A span below which others are recorded: the `traceparent` of W3C Trace Context, section 3.2.
+/// The parent span for distributed tracing: the `traceparent` of W3C Trace Context, section 3.2.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TraceParent {
-    /// The trace.
+    /// The ID of the trace.
     pub trace_id: u128,
-    /// The span.
+    /// The ID of the parent span.
     pub span_id: u64,
-    /// True if the caller records the trace. Nodes add nothing to other traces.
+    /// Whether the caller samples the trace. Nodes record spans only for sampled traces.
     pub is_sampled: bool,
 }
 

@@ -457,75 +457,74 @@ pub enum TxnReply {
     },
 }
 
-/// A request of an operator to a cluster.
+/// An administrative request, such as a membership change or an upgrade.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum AdminRequest {
-    /// Make a node a member, at the leader of the meta group. May be repeated.
+    /// Adds a node to the cluster. Handled by the meta leader, and safe to retry.
     AddNode {
-        /// The life of its data directory.
+        /// The incarnation that identifies the node's data directory.
         incarnation: Incarnation,
         /// The address for peers and clients.
         address: Address,
     },
-    /// Let a member leave, at the leader of the meta group: its replicas move away, then it is
-    /// dropped.
+    /// Removes a node after moving its replicas to other nodes. Handled by the meta leader.
     RemoveNode {
-        /// The member.
+        /// The node to remove.
         id: NodeId,
-        /// True to do this even if a shard loses its quorum.
+        /// Whether to proceed even if a shard loses its quorum.
         force: bool,
     },
-    /// Let a member leave, and another one take over its replicas, at the leader of the meta group.
+    /// Removes a node and moves its replicas to a given node. Handled by the meta leader.
     ReplaceNode {
-        /// The member that leaves.
+        /// The node to remove.
         old: NodeId,
-        /// The member that takes over.
+        /// The node that receives the replicas.
         new: NodeId,
-        /// True to do this even if a shard loses its quorum.
+        /// Whether to proceed even if a shard loses its quorum.
         force: bool,
     },
-    /// Hand the leadership of a shard over, at its leader.
+    /// Transfers the leadership of a shard. Handled by the shard's current leader.
     TransferLeader {
         /// The shard.
         shard: ShardId,
-        /// The voter that is to lead.
+        /// The voter that should become the leader.
         to: NodeId,
     },
-    /// Return the moves that a change of members would cause, from any node. Nothing is changed.
+    /// Previews the replica moves that a membership change would cause, without changing anything. Any node handles it.
     Plan {
         /// The change.
         change: Change,
     },
-    /// Ask to become a member of a cluster, at a node that belongs to none and waits.
+    /// Tells a node that is not yet in a cluster to join one.
     Join {
         /// Addresses of some members of the cluster.
         seeds: Vec<Address>,
     },
-    /// Raise the cluster to the highest level that the leader of the meta group knows. Answered as
-    /// soon as that has begun; it goes on by itself.
+    /// Finalizes an upgrade to the highest format version that the meta leader supports. The response comes as soon as
+    /// the upgrade has started, and it continues in the background.
     Upgrade,
-    /// Set the number of replicas of each shard, at the leader of the meta group.
+    /// Sets the replication factor of all shards. Handled by the meta leader.
     SetReplicas {
-        /// The number, which is odd.
+        /// The replication factor, which must be odd.
         count: u32,
     },
-    /// Change the zones, at the leader of the meta group. Since version 11.
+    /// Changes the zones. Handled by the meta leader. Requires protocol version 11.
     Zones(ZoneChange),
-    /// Step cluster time forward to the time on which the nodes' clocks agree, at the leader of the meta group. Keys
-    /// that were written while it lagged lose that much of their TTLs. Since version 12.
+    /// Steps cluster time forward to the time on which the nodes' clocks agree. Keys written while it lagged lose that
+    /// much of their TTLs. Handled by the meta leader. Requires protocol version 12.
     StepTime,
-    /// Make all later timestamps higher than any that another cluster can have issued, at the leader of the meta group.
-    /// Since version 12.
+    /// Makes all future timestamps higher than any that another cluster can have issued. Handled by the meta leader.
+    /// Requires protocol version 12.
     AdvanceTime {
-        /// The last timestamp that is known of the other cluster.
+        /// The last known timestamp of the other cluster.
         past: Timestamp,
-        /// True to do this even if that is far ahead of the clocks.
+        /// Whether to proceed even if that timestamp is far ahead of the clocks.
         force: bool,
     },
 }
 
 impl AdminRequest {
-    /// Returns whether the leader of the meta group carries out the request.
+    /// Returns whether the meta leader handles this request.
     #[doc(hidden)]
     pub fn is_for_meta_leader(&self) -> bool {
         match self {
@@ -542,26 +541,26 @@ impl AdminRequest {
     }
 }
 
-/// The answer to a request of an operator.
+/// The response to an [`AdminRequest`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum AdminReply {
-    /// Answer to `AddNode`.
+    /// The response to `AddNode`.
     NodeAdded {
         /// The id of the node.
         id: NodeId,
-        /// The record with which the cluster was formed.
+        /// The record with which the cluster was bootstrapped.
         cluster: ClusterRecord,
-        /// The map, with the node.
+        /// The cluster map, including the new node.
         map: ClusterMap,
     },
-    /// The request is carried out, or has begun and goes on by itself.
+    /// The request has completed, or has started and continues in the background.
     Done,
-    /// Answer to `Plan`.
+    /// The response to `Plan`.
     Plan {
         /// The moves, by shard.
         moves: Vec<Move>,
     },
-    /// Answer to `Join`: the node is a member, durably, and starts.
+    /// The response to `Join`: the node has durably joined the cluster and is starting.
     Joined {
         /// The id of the node.
         id: NodeId,
@@ -570,16 +569,16 @@ pub enum AdminReply {
     },
 }
 
-/// The levels of a cluster.
+/// The format versions of a cluster and its nodes. The format version determines which features are available.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Levels {
-    /// The level of the cluster.
+    /// The cluster's current format version.
     pub level: FormatLevel,
-    /// The level to which it can be raised: the highest one that the answering node knows.
+    /// The highest format version that the responding node supports, to which the cluster can be upgraded.
     pub newest: FormatLevel,
-    /// True while the cluster is raised.
+    /// Whether an upgrade is being finalized.
     pub is_rising: bool,
-    /// The members, by id. None for one that did not answer lately.
+    /// The format versions of each node by ID, or `None` for a node that has not responded recently.
     pub members: Vec<(NodeId, Option<MemberLevel>)>,
 }
 
@@ -711,11 +710,11 @@ impl From<Answer> for ClientReply {
     }
 }
 
-/// A map, and the leaders that the node knows.
+/// The cluster map and the shard leaders, as known to one node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MapView {
-    /// The map.
+    /// The members of the cluster and the placement of its shards.
     pub map: ClusterMap,
-    /// The leaders that the node knows. A hint, possibly stale.
+    /// The leader of each shard, where known. This is a hint and may be stale.
     pub leaders: Vec<(ShardId, NodeId)>,
 }

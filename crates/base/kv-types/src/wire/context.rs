@@ -52,14 +52,14 @@ pub struct Context {
     pub origin: Option<Arc<str>>,
 }
 
-/// The rank of a call when a node is busy.
+/// The priority of a request when a node is under load.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Priority {
-    /// The call may use all room of a node.
+    /// The request may use the node's full capacity.
     #[default]
     Normal,
-    /// The call waits while half of a node's room for writes is taken.
+    /// The request waits while half of the node's write capacity is in use.
     Background,
 }
 

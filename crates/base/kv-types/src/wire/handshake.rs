@@ -88,27 +88,27 @@ pub struct Welcome {
     pub frame_bytes_max: u64,
 }
 
-/// The reason for which a connection is refused. *Nothing was changed.*
+/// The reason why a node rejected a connection during the handshake. *Nothing was changed.*
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum HelloRefusal {
-    /// No protocol version in common.
+    /// The two sides have no protocol version in common.
     #[error("this node speaks protocol versions {min} to {max}; upgrade the older side")]
     Version {
-        /// Lowest version of the answerer.
+        /// The lowest protocol version that the node supports.
         min: u8,
-        /// Highest version of the answerer.
+        /// The highest protocol version that the node supports.
         max: u8,
     },
-    /// The node belongs to a cluster of another name.
+    /// The node belongs to a cluster with a different name.
     #[error("this node belongs to the cluster named {name:?}; check the address and --cluster")]
     ClusterName {
-        /// Its cluster's name.
+        /// The name of the node's cluster.
         name: String,
     },
-    /// The node belongs to another cluster of the same name.
+    /// The node belongs to a different cluster with the same name.
     #[error("this node belongs to cluster {id}, another one of the same name; check the address")]
     Cluster {
-        /// Its cluster.
+        /// The ID of the node's cluster.
         id: ClusterId,
     },
     /// The cluster does not know the peer, or knows it under another incarnation.
@@ -119,16 +119,16 @@ pub enum HelloRefusal {
         /// Its incarnation.
         incarnation: Incarnation,
     },
-    /// The first frame was damaged, too long, or no hello.
+    /// The first frame was corrupt, too long or not a handshake.
     #[error("the first frame is not a valid hello: {reason}")]
     Malformed {
-        /// The fault.
+        /// A description of the problem.
         reason: String,
     },
     /// The node has too many connections.
     #[error("this node has reached its connection limit; retry later")]
     TooManyConnections,
-    /// The connection lacks TLS, or the certificate of a node. Since version 10.
+    /// The connection requires TLS or a node certificate. Requires protocol version 10.
     #[error("{0}")]
     Insecure(String),
 }

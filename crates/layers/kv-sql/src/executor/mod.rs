@@ -42,7 +42,7 @@ fn key_of(row: &[Scalar]) -> &Bytes {
     key
 }
 
-/// The answer to a statement. Further rows are read as they are asked for, and no more once it is dropped.
+/// The result of a SQL statement. Rows are fetched on demand, and dropping this value stops the query.
 #[derive(Debug)]
 pub struct Rows<S> {
     columns: Vec<String>,
@@ -99,30 +99,31 @@ impl<S: Store> Rows<S> {
         Self { at, ..self }
     }
 
-    /// What the statement may do differently than its author expects, such as a column that fits no existing key.
+    /// Returns warnings about possibly unintended behavior, such as a column that fits no existing key.
     pub fn warnings(&self) -> &[String] {
         &self.warnings
     }
 
-    /// The names of the columns; none if the statement is no query and has no `RETURNING`.
+    /// Returns the column names. Empty unless the statement is a query or has a `RETURNING` clause.
     pub fn columns(&self) -> &[String] {
         &self.columns
     }
 
-    /// The rows that an `INSERT`, `UPDATE` or `DELETE` has changed.
+    /// Returns the number of rows affected by an `INSERT`, `UPDATE` or `DELETE`.
     pub fn changed_count(&self) -> Option<u64> {
         self.changed_count
     }
 
-    /// The timestamp of a commit, or that at which a query reads. Reads within a transaction or of one key have none.
+    /// Returns the commit timestamp, or the snapshot timestamp of a query. Single-key reads and reads in a transaction
+    /// return `None`.
     pub fn timestamp(&self) -> Option<Timestamp> {
         self.at
     }
 
-    /// The next rows, at least one; none at the end.
+    /// Returns the next page of rows, which is never empty, or `None` at the end.
     ///
     /// # Errors
-    /// [`Error`]. *Nothing was changed.* All further calls fail too.
+    /// *Nothing was changed.* After an error, all further calls fail too.
     pub async fn next_page(&mut self) -> Outcome<Option<Vec<Vec<Scalar>>>, S> {
         let mut page: Vec<Row> = std::mem::take(&mut self.first);
         if page.is_empty()
@@ -133,10 +134,10 @@ impl<S: Store> Rows<S> {
         Ok((!page.is_empty()).then_some(page))
     }
 
-    /// All further rows, however much memory they take.
+    /// Collects all remaining rows in memory, without a size limit.
     ///
     /// # Errors
-    /// As [`Rows::next_page`].
+    /// Fails if a page cannot be read. *Nothing was changed.*
     pub async fn all(mut self) -> Outcome<Vec<Vec<Scalar>>, S> {
         let mut all: Vec<Row> = Vec::new();
         while let Some(page) = self.next_page().await? {
@@ -145,10 +146,11 @@ impl<S: Store> Rows<S> {
         Ok(all)
     }
 
-    /// The same as structs or maps by the names of the columns, as tuples, or as the values of the only column.
+    /// Collects all remaining rows and deserializes each with Serde: into a struct or map by column name, into a tuple
+    /// by position, or into a single value if there is one column.
     ///
     /// # Errors
-    /// As [`Rows::next_page`], and [`Error::Row`].
+    /// Fails if a page cannot be read, or with [`Error::Row`] if a row does not fit `T`.
     pub async fn typed<T: DeserializeOwned>(self) -> Outcome<Vec<T>, S> {
         let columns: Vec<String> = self.columns.clone();
         let convert = |row: Row| {

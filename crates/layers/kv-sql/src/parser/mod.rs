@@ -13,7 +13,7 @@ use crate::error::{Flaw, Mistake, flaw, quoted, suggestion};
 use crate::lexer::{Kind, Token, token_from};
 use crate::syntax::{Access, Command, Name, Output, Term};
 
-/// The most bytes of a statement.
+/// The maximum length of a SQL statement, in bytes.
 pub const STATEMENT_BYTES_MAX: usize = 1024 * 1024;
 /// The most names, values and operators of a statement.
 const TERMS_MAX: usize = 4_096;
@@ -56,7 +56,7 @@ fn is_among(token: &Token<'_>, words: &str) -> bool {
     words.split(' ').any(|word| token.is(word))
 }
 
-/// A statement that is parsed. It can run any number of times, with other parameters.
+/// A parsed SQL statement. It can be executed many times with different parameters.
 #[derive(Clone, Debug)]
 pub struct Statement {
     /// The whole text, of which it may be a part.
@@ -71,10 +71,10 @@ pub struct Statement {
 }
 
 impl Statement {
-    /// Parses a text with one statement.
+    /// Parses a single statement.
     ///
     /// # Errors
-    /// If it has a mistake, no statement, or several.
+    /// Fails unless `text` contains exactly one valid statement.
     pub fn parse(text: &str) -> Result<Self, Mistake> {
         let mut all = statements(text);
         let wrong = match (all.next().transpose()?, all.next().transpose()?) {
@@ -118,7 +118,7 @@ impl Statement {
         )
     }
 
-    /// The name of the table, if it selects all rows of one.
+    /// Returns the table's name if the statement selects all rows of one table.
     pub fn exported_table(&self) -> Option<&str> {
         let Command::Access(Access { select, change: None }) = &self.command else { return None };
         let is_all: bool = matches!(select.outputs[..], [Output::All(..)])
@@ -127,18 +127,18 @@ impl Statement {
         select.from.as_ref().filter(|_| is_all).map(|from| from.table.text.as_str())
     }
 
-    /// The number of parameters that it needs.
+    /// Returns the number of parameters that the statement takes.
     pub fn parameter_count(&self) -> usize {
         self.parameter_count
     }
 
-    /// The line in which it begins, from 1.
+    /// Returns the line on which the statement begins, starting at 1.
     pub fn line(&self) -> usize {
         1 + self.text[..self.at].matches('\n').count()
     }
 }
 
-/// The statements of a text, up to its first mistake. Each is parsed when it is asked for.
+/// Parses a script lazily, one statement at a time. The iterator ends after the first error.
 pub fn statements(text: &str) -> impl Iterator<Item = Result<Statement, Mistake>> + use<> {
     let (text, mut from): (Arc<str>, usize) = (text.into(), 0);
     std::iter::from_fn(move || {

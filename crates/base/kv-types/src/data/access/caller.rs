@@ -86,27 +86,28 @@ impl Caller {
     }
 }
 
-/// A password or a token. It travels only within TLS or within one machine, and is never stored or shown.
+/// A password or token for authentication. It is sent only over TLS or within one machine, and is never stored or
+/// displayed.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Credentials {
-    /// The name of the user. A token needs none.
+    /// The user name. Not required for a token.
     pub user: String,
     /// The password or the token.
     pub secret: String,
 }
 
 impl Credentials {
-    /// The beginning of every token, and of no password. Programs that know only passwords can so pass a token.
+    /// The prefix of every token. No password may start with it, so a token works wherever a password does.
     pub const TOKEN_PREFIX: &str = "kvt_";
-    /// The longest secret, in bytes.
+    /// The maximum length of a secret, in bytes.
     pub const SECRET_BYTES_MAX: usize = 1_024;
 
-    /// The password of a user.
+    /// Creates credentials from a user name and password.
     pub fn password(user: impl Into<String>, password: impl Into<String>) -> Self {
         Self { user: user.into(), secret: password.into() }
     }
 
-    /// A token.
+    /// Creates credentials from a token.
     pub fn token(token: impl Into<String>) -> Self {
         Self::password("", token)
     }

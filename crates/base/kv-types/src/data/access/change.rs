@@ -30,55 +30,56 @@ const TOKEN_TTL_MS: core::ops::RangeInclusive<u64> = 1_000..=36_525 * 86_400_000
 /// The longest name.
 const NAME_BYTES_MAX: usize = 64;
 
-/// A change of users or roles. The first name in each is that of the user or role.
+/// A change to users or roles. The first field of each variant is the name of the user or role to change.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum AccessChange {
-    /// Makes a user with roles. One without a password logs in by token or certificate.
+    /// Creates a user with the given roles. A user without a password logs in with a token or certificate.
     AddUser(String, Vec<String>, Option<PasswordHash>),
     /// Removes a user.
     RemoveUser(String),
-    /// Replaces or removes a password.
+    /// Sets a user's password, or removes it with `None`.
     SetPassword(String, Option<PasswordHash>),
-    /// Gives a user a role.
+    /// Assigns a role (second field) to a user.
     Assign(String, String),
-    /// Takes a role from a user.
+    /// Removes a role (second field) from a user.
     Unassign(String, String),
-    /// Gives a user a token, by its name and its SHA-256.
+    /// Adds a token to a user, given the token's name and SHA-256 digest. The token does not expire.
     AddToken(String, String, [u8; 32]),
-    /// Removes the token with a name.
+    /// Revokes the user's token with the given name.
     RemoveToken(String, String),
-    /// Replaces the limits of a user.
+    /// Replaces all rate and connection limits of a user.
     SetLimits(String, UserLimits),
-    /// Makes a role without grants.
+    /// Creates a role with no permissions.
     AddRole(String),
-    /// Removes a role, also from its users.
+    /// Deletes a role and removes it from all users.
     RemoveRole(String),
-    /// Sets the right of a role on a prefix in a keyspace, or in [all](ALL_KEYSPACES). None takes it away.
+    /// Grants a role a permission, or revokes it with `None`. The fields are the role, the permission, the keyspace
+    /// name (or [`ALL_KEYSPACES`]) and the key prefix.
     SetRight(String, Option<Right>, String, Bytes),
-    /// Adds the users and roles of a backup whose names are free.
+    /// Restores the users and roles from a backup, skipping those whose names are taken.
     Adopt(Box<Access>),
-    /// Gives a user a token that expires, and removes the user's expired tokens. Since level 3.
+    /// Adds a token with a TTL to a user, and removes the user's expired tokens. Requires format version 3.
     AddExpiringToken {
-        /// The user.
+        /// The name of the user.
         user: String,
         /// The name of the token.
         name: String,
-        /// Its SHA-256.
+        /// The SHA-256 digest of the token.
         digest: [u8; 32],
         /// Its TTL, in milliseconds.
         ttl_ms: u64,
         /// Pass 0. The leader fills in its own time, so the client's clock does not matter.
         issued_ms: u64,
     },
-    /// Grants or revokes the backup permission of a role. Since level 3.
+    /// Grants or revokes the backup permission of a role. Requires format version 3.
     SetBackup(String, bool),
-    /// [`Self::Adopt`] for a backup with extras. Since level 3.
+    /// Like [`Self::Adopt`], but also restores token expiry times and backup permissions. Requires format version 3.
     AdoptWith(Box<Access>, Extras),
 }
 
 impl AccessChange {
-    /// The lowest level of a cluster that accepts this change.
+    /// Returns the format version that this change requires.
     pub fn level(&self) -> FormatLevel {
         match self {
             Self::AddUser(..)
@@ -172,10 +173,10 @@ impl User {
 }
 
 impl Access {
-    /// The state after a change, whose first one makes the keyspaces of the system in `catalog`.
+    /// Returns the state after applying a change. The first change also creates the system keyspaces in `catalog`.
     ///
     /// # Errors
-    /// If the change makes no sense. The caller must then drop the catalog.
+    /// Fails if the change is invalid. The caller must then discard `catalog`.
     pub fn changed(&self, change: AccessChange, catalog: &mut Catalog) -> Result<Self, ValueError> {
         let mut next =
             Self { version: self.version + 1, system: catalog.make_system()?, ..self.clone() };

@@ -29,12 +29,12 @@ pub fn login_token_name(digest: &[u8; 32]) -> String {
 }
 
 impl Access {
-    /// The extras, unless they are empty.
+    /// Returns the separately encoded additions, such as token expiry times, or `None` if there are none.
     pub fn extras(&self) -> Option<&Extras> {
         (self.extras != Extras::default()).then_some(&self.extras)
     }
 
-    /// Joins a decoded value with its extras.
+    /// Returns a copy of a decoded value with its extras attached.
     #[must_use]
     pub fn with_extras(&self, extras: Extras) -> Self {
         Self { extras, ..self.clone() }
@@ -54,18 +54,18 @@ impl Access {
         plain
     }
 
-    /// The time at which the token of a login expires, in milliseconds since 1970.
+    /// Returns when the token of a login expires, as Unix time in milliseconds.
     pub fn expiry_ms(&self, login: Login) -> Option<u64> {
         self.extras.expiries.get(&login).copied()
     }
 
-    /// A copy in which the tokens that have expired by `unix_ms` are no longer valid.
+    /// Returns a copy in which the tokens that have expired by `unix_ms` are no longer valid.
     #[must_use]
     pub fn at(&self, unix_ms: u64) -> Self {
         Self { clock_ms: unix_ms, ..self.clone() }
     }
 
-    /// The times at which the same tokens are valid as in this copy.
+    /// Returns the time range during which the set of valid tokens is the same as in this copy.
     pub fn valid_during(&self) -> Range<u64> {
         let expiries = || self.extras.expiries.values().copied();
         let start: Option<u64> = expiries().filter(|at| *at <= self.clock_ms).max();

@@ -36,22 +36,23 @@ use crate::id::{KeyspaceId, NodeId};
 use crate::keyspace::SYSTEM_NAMES;
 use crate::op::{Key, KeyRange};
 
-/// The name of the user, and of the role, of all who do not log in.
+/// The name of the user, and of the role, that unauthenticated clients act as.
 pub const ANONYMOUS: &str = "anonymous";
-/// The name that stands for all keyspaces but those of the system.
+/// The wildcard that matches all keyspaces except the system keyspaces.
 pub const ALL_KEYSPACES: &str = "*";
 /// The roles that every cluster has, and that nobody can change.
 const FIXED_ROLES: [(&str, Right); 3] =
     [("admin", Right::Admin), ("reader", Right::Read), ("writer", Right::Write)];
 
-/// A right. Each includes those before it: a write returns values, so it is a read too.
+/// A permission. `Admin` includes `Write`, and `Write` includes `Read` because a write can return a value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Right {
-    /// To read, lock and subscribe.
+    /// Allows reading keys, locking them in a transaction, and subscribing.
     Read,
-    /// To change keys, and to publish.
+    /// Allows modifying keys and publishing.
     Write,
-    /// To make indexes; on a whole keyspace, its tables and settings; on all keyspaces, everything.
+    /// Allows managing indexes. On a whole keyspace, it also allows managing its tables and settings; on all keyspaces,
+    /// it allows everything.
     Admin,
 }
 
@@ -61,15 +62,15 @@ impl fmt::Display for Right {
     }
 }
 
-/// A right on the keys with a prefix.
+/// A permission on the keys under a prefix.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Grant {
-    /// The right.
+    /// The permission granted.
     pub right: Right,
-    /// The keyspace, with its present name; none for [all](ALL_KEYSPACES). Another one that takes the name inherits
-    /// nothing.
+    /// The ID and current name of the keyspace, or `None` for [all keyspaces](ALL_KEYSPACES). A new keyspace that
+    /// reuses the name does not inherit the grant.
     pub keyspace: Option<(KeyspaceId, String)>,
-    /// The beginning of the keys.
+    /// The key prefix. An empty prefix matches all keys.
     pub prefix: Bytes,
 }
 
@@ -78,7 +79,7 @@ impl Grant {
         Self { right, keyspace: None, prefix: Bytes::new() }
     }
 
-    /// Returns whether this grant gives a right on all keys with a prefix, in the keyspace of that name.
+    /// Returns whether this grant gives `right` on all keys under `prefix` in the named keyspace.
     pub fn includes(&self, right: Right, keyspace: &str, prefix: &[u8]) -> bool {
         let is_there: bool = match &self.keyspace {
             Some((_, own)) => own == keyspace,
@@ -93,13 +94,13 @@ impl Grant {
     }
 }
 
-/// The hash of a password by Argon2id with 19 MiB, two passes and one lane. The costs are fixed, so that the time of a
-/// login says nothing about its user.
+/// An Argon2id password hash (19 MiB, two passes, one lane). The parameters are fixed so that the duration of a login
+/// reveals nothing about the user.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PasswordHash {
     /// The random salt.
     pub salt: [u8; 16],
-    /// The result.
+    /// The Argon2id output.
     pub digest: [u8; 32],
 }
 
@@ -109,43 +110,43 @@ impl fmt::Debug for PasswordHash {
     }
 }
 
-/// A user's share of each node. None is no limit.
+/// A user's rate and connection limits, which apply per node. `None` means unlimited.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UserLimits {
     /// Requests per second.
     pub requests: Option<u64>,
-    /// Bytes of requests and replies per second.
+    /// Request and response bytes per second.
     pub bytes: Option<u64>,
-    /// Connections, over all ports.
+    /// Open connections, across all APIs.
     pub connections: Option<u64>,
 }
 
-/// A user.
+/// A user account with its roles, credentials and limits.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct User {
-    /// The name, which is also the common name of its certificates.
+    /// The user name, which is also the common name in the user's client certificates.
     pub name: String,
     /// The names of its roles.
     pub roles: BTreeSet<String>,
-    /// The password, with its number for a [`Login`].
+    /// The password hash, with the number that identifies it in a [`Login`].
     pub password: Option<(u32, PasswordHash)>,
-    /// The tokens by their names, each with its number and its SHA-256.
+    /// The user's tokens by name, each with its credential number and SHA-256 digest.
     pub tokens: BTreeMap<String, (u32, [u8; 32])>,
-    /// The limits.
+    /// The user's rate and connection limits.
     pub limits: UserLimits,
     /// The highest number of a password or token so far.
     last_credential: u32,
 }
 
-/// All users and roles. Since level 2.
+/// All users and roles of a cluster. Requires format version 2.
 ///
-/// - The user and the role [`ANONYMOUS`] exist, and every role of a user does.
-/// - From version 1 on the keyspaces of the system exist, so that no wildcard can come to cover one.
+/// - The [`ANONYMOUS`] user and role always exist, as does every role that is assigned to a user.
+/// - Once `version` is at least 1, the system keyspaces exist, so a wildcard grant can never come to cover one.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Access {
     /// The number of changes so far.
     pub version: u64,
-    /// The users. No id is given twice.
+    /// The users by ID. IDs are never reused.
     pub users: BTreeMap<UserId, User>,
     /// The grants of each role.
     pub roles: BTreeMap<String, Vec<Grant>>,
@@ -172,19 +173,19 @@ impl fmt::Debug for Access {
     }
 }
 
-/// The users and roles as the leader of the meta group knows them.
+/// The users and roles that the caller may see, as reported by the meta leader.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AccessView {
-    /// All of them for an administrator; else the caller's own user, without hashes, and its roles.
+    /// All users and roles for an administrator. Other callers see only their own user, without hashes, and its roles.
     pub access: Arc<Access>,
-    /// The name of the caller; none for a node, or for a login that has ended.
+    /// The caller's user name, or `None` for a node or a login that is no longer valid.
     pub caller: Option<String>,
-    /// The members that are not known to have stored this version, and may still grant what it has taken away.
+    /// The nodes that have not confirmed this version, and may still honor permissions that it revokes.
     pub behind: Vec<NodeId>,
 }
 
 impl Access {
-    /// The state before the first change: `anonymous` may do everything, or else nothing.
+    /// Returns the initial state, in which `anonymous` has all permissions if `is_open` is true, and none otherwise.
     pub fn first(is_open: bool) -> Self {
         let fixed =
             FIXED_ROLES.map(|(name, right)| (name.into(), alloc::vec![Grant::of_all(right)]));
@@ -207,22 +208,22 @@ impl Access {
         }
     }
 
-    /// Returns whether everybody may do everything without a login.
+    /// Returns whether unauthenticated clients have all permissions.
     pub fn is_open(&self) -> bool {
         self.is_admin(Login::ANONYMOUS)
     }
 
-    /// Returns whether logins are passed over, because there is nobody to log in as and no need to.
+    /// Returns whether credentials are ignored, because there are no users and no authentication is required.
     pub fn ignores_logins(&self) -> bool {
         self.users.len() == 1 && self.is_open()
     }
 
-    /// The user with a name.
+    /// Looks up a user by name.
     pub fn named(&self, name: &str) -> Option<(UserId, &User)> {
         self.users.iter().find(|(_, user)| user.name == name).map(|(id, user)| (*id, user))
     }
 
-    /// The user of a login; none once the user, or the password or token of the login, is gone or has expired.
+    /// Returns the user of a login, or `None` if the user or the credential was removed or has expired.
     pub fn user(&self, Login { user, credential }: Login) -> Option<&User> {
         if self.expiry_ms(Login { user, credential }).is_some_and(|at| at <= self.clock_ms) {
             return None;
@@ -235,7 +236,7 @@ impl Access {
         })
     }
 
-    /// Returns whether a user has been removed. An outdated copy never says so about a user that is newer than it.
+    /// Returns whether a user was removed. An outdated copy never reports this for a user created after it.
     pub fn is_removed(&self, user: UserId) -> bool {
         user <= self.last_user && !self.users.contains_key(&user)
     }
@@ -246,7 +247,7 @@ impl Access {
         roles.filter_map(|role| self.roles.get(role)).flatten()
     }
 
-    /// Returns whether a login may see the shape of the cluster: it is a user's, or `anonymous` has some right.
+    /// Returns whether a login may see the cluster's topology: it is authenticated, or `anonymous` has a permission.
     pub fn is_admitted(&self, login: Login) -> bool {
         match login == Login::ANONYMOUS {
             true => self.grants(login).next().is_some(),
@@ -254,13 +255,13 @@ impl Access {
         }
     }
 
-    /// Returns whether a login has a right on all keys of all keyspaces.
+    /// Returns whether a login has a permission on all keys of all keyspaces.
     pub fn has_everywhere(&self, login: Login, right: Right) -> bool {
         self.grants(login)
             .any(|it| it.right >= right && it.keyspace.is_none() && it.prefix.is_empty())
     }
 
-    /// Returns whether a login may do everything.
+    /// Returns whether a login has all permissions.
     pub fn is_admin(&self, login: Login) -> bool {
         self.has_everywhere(login, Right::Admin)
     }
@@ -274,17 +275,17 @@ impl Access {
         self.grants(login).filter(move |it| it.right >= right && is_there(it)).map(|it| &it.prefix)
     }
 
-    /// Returns whether a login has a right on a key, and so on all keys that begin with it.
+    /// Returns whether a login has a permission on a key, and therefore on all keys that have it as a prefix.
     pub fn allows(&self, login: Login, right: Right, key: &Key) -> bool {
         self.prefixes(login, right, key.keyspace).any(|prefix| key.bytes.starts_with(prefix))
     }
 
-    /// Returns whether a login has a right on at least one key of a keyspace.
+    /// Returns whether a login has a permission on at least one key of a keyspace.
     pub fn allows_some(&self, login: Login, right: Right, keyspace: KeyspaceId) -> bool {
         self.prefixes(login, right, keyspace).next().is_some()
     }
 
-    /// The shortest beginning of a key on which a login has a right.
+    /// Returns the shortest prefix of `key` on which a login has a permission.
     #[doc(hidden)]
     pub fn widest(&self, login: Login, right: Right, key: &Key) -> Option<Key> {
         let prefixes = self
@@ -293,14 +294,14 @@ impl Access {
         Some(Key { keyspace: key.keyspace, bytes: prefixes.min()?.clone() })
     }
 
-    /// Returns whether one grant gives a right on all of a range.
+    /// Returns whether a single grant gives a permission on an entire range.
     #[doc(hidden)]
     pub fn covers(&self, login: Login, right: Right, range: &KeyRange) -> bool {
         let mut prefixes = self.prefixes(login, right, range.start.keyspace);
         prefixes.any(|prefix| is_within(range, prefix, range.start.keyspace))
     }
 
-    /// The part that a user may see of itself.
+    /// Returns the subset that a user may see: their own account and roles.
     #[must_use]
     pub fn seen_by(&self, login: Login) -> Self {
         let mut own: Option<User> = self.user(login).cloned();

@@ -36,15 +36,15 @@ pub fn receipt_prefix(user: UserId) -> Bytes {
 }
 
 impl Access {
-    /// Decides whether a caller may make a request. `schema` tells the keys of the indexes that it names by their ids.
+    /// Authorizes a request. `schema` resolves the index IDs in the request to their keys.
     ///
     /// # Errors
-    /// The refusal, which names the missing right.
+    /// Returns a rejection that names the missing permission.
     pub fn judge(&self, caller: Caller, request: &ClientRequest, schema: &Schema) -> Verdict {
         self.judge_naming(caller, request, schema, &|| None)
     }
 
-    /// [`Access::judge`] with a catalog, so that a refusal can name the keyspace.
+    /// Authorizes a request like [`Access::judge`], using a catalog to name the keyspace in a rejection.
     #[doc(hidden)]
     pub fn judge_naming<'a>(
         &'a self,
@@ -75,7 +75,7 @@ impl Access {
         }
     }
 
-    /// The refusal for a login that lacks something, such as "write access to 'a'".
+    /// Builds the rejection for a login that lacks a permission, such as "write access to 'a'".
     pub fn refusal(&self, login: Login, lacking: &str) -> Refusal {
         match self.user(login) {
             _ if login == Login::ANONYMOUS => Refusal::last(

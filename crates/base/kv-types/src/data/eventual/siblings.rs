@@ -16,7 +16,7 @@ use xxhash_rust::xxh3::xxh3_64;
 use crate::codec;
 use crate::op::Key;
 
-/// The writes of a key that a reader has seen. A write with the token replaces these and no others.
+/// Identifies the siblings that a read returned. A write with this token replaces exactly those siblings.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Token {
     seen: BTreeMap<u64, u64>,

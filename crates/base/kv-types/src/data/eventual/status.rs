@@ -24,22 +24,22 @@ pub struct HostStatus {
     pub hints: u64,
 }
 
-/// The state of an eventual keyspace. Writes that are on their way count as differences.
+/// The convergence status of an eventual keyspace. Writes that are still being replicated count as differences.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 #[non_exhaustive]
 pub struct KeyspaceStatus {
-    /// The hosts.
+    /// The status of each node that hosts the keyspace.
     pub nodes: BTreeMap<NodeId, HostStatus>,
-    /// The number of ranges that are compared.
+    /// The number of ranges compared.
     pub ranges: u64,
-    /// The ranges in which the homes that have answered differ.
+    /// The number of ranges in which the responding replicas differ.
     pub differing_ranges: u64,
-    /// The least number of keys in which they differ.
+    /// A lower bound on the number of keys that differ.
     pub differing_keys: u64,
 }
 
 impl KeyspaceStatus {
-    /// The state by the answers of some hosts.
+    /// Computes the status from the responses of the nodes.
     pub fn new(catalog: &Catalog, id: KeyspaceId, answers: &BTreeMap<NodeId, Holdings>) -> Self {
         let host = |node: NodeId| HostStatus {
             answers: answers.contains_key(&node),
@@ -77,7 +77,7 @@ impl KeyspaceStatus {
         }
     }
 
-    /// Returns whether all hosts answer, all homes are equal, and no other node has anything.
+    /// Returns whether all nodes responded, all replicas agree, and no node holds keys on behalf of another.
     pub fn is_converged(&self) -> bool {
         self.differing_ranges == 0
             && self.nodes.values().all(|host| host.answers && host.strays == 0)

@@ -11,32 +11,32 @@ use crate::values::{
     End, HashOp, KeyOp, Kind, Lifetime, ListOp, Op, SetOp, SortedOp, Span, StreamOp, StringOp,
 };
 
-/// All that one commit has done to one key.
+/// The effect of one commit on one key.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Change {
-    /// The key. A row has it in its name instead.
+    /// The key that changed. A stored feed row holds it in the row's name instead.
     pub key: Bytes,
-    /// The operations that have changed it, in order; at least one.
+    /// The operations that changed the key, in order. There is at least one.
     pub operations: Vec<Operation>,
-    /// The version that it had before, also if that had expired; none if it is new.
+    /// The key's previous version, even if that had expired, or `None` if the key is new.
     pub previous: Option<Timestamp>,
-    /// Its type now; none if it is gone.
+    /// The key's type after the commit, or `None` if it was deleted.
     pub kind: Option<Kind>,
-    /// Its string, if it is one and the feed has values.
+    /// The new value, if it is a string and the change feed includes values.
     pub value: Option<Bytes>,
-    /// Its end, in milliseconds since 1970. Reads miss the key from then on; the change for that comes a little later.
+    /// The expiry time as Unix time in milliseconds. The key disappears at this time; its expiry event follows later.
     pub expires: Option<u64>,
 }
 
 impl Change {
-    /// A key that a snapshot shows.
+    /// Creates the change that represents an existing key in a snapshot.
     #[doc(hidden)]
     pub fn existing(key: Bytes, kind: Kind, value: Option<Bytes>, expires: Option<u64>) -> Self {
         Self { key, operations: Vec::new(), previous: None, kind: Some(kind), value, expires }
     }
 
-    /// The effect in a word: `put`, `delete` or `expire`.
+    /// Summarizes the change as `put`, `delete` or `expire`.
     pub fn effect(&self) -> &'static str {
         match self.kind {
             Some(_) => "put",
@@ -45,8 +45,8 @@ impl Change {
         }
     }
 
-    /// The change as `kv` and HTTP show it, with their way to show `bytes`. Versions are text, because many readers of
-    /// JSON would round them.
+    /// Returns a serializable view, as `kv` and the HTTP API show it, using `bytes` to format byte strings. Versions
+    /// are strings because many JSON parsers would round them.
     #[doc(hidden)]
     pub fn shown<'a, B: Serialize>(
         &'a self,
@@ -80,7 +80,7 @@ impl Change {
 /// Declares [`Operation`] with the name and the class that Redis' notifications have for each.
 macro_rules! operations {
     ($($class:literal: $($variant:ident $name:literal),*;)*) => {
-        /// Something that has happened to a key. The order of the variants is stored.
+        /// An operation that changed a key. The order of the variants is part of the stored format.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
         #[non_exhaustive]
         pub enum Operation {
@@ -88,7 +88,7 @@ macro_rules! operations {
         }
 
         impl Operation {
-            /// The name, which is that of Redis' event.
+            /// Returns the name of the corresponding Redis keyspace event, such as `rpush`.
             pub fn name(self) -> &'static str {
                 match self {
                     $($(Self::$variant => $name,)*)*
@@ -122,7 +122,7 @@ operations! {
 }
 
 impl Operation {
-    /// Returns whether the key is gone behind it.
+    /// Returns whether the operation deletes the key.
     pub fn removes_key(self) -> bool {
         matches!(self, Self::Delete | Self::Expired)
     }

@@ -41,13 +41,13 @@ use crate::values::{ErrorKind, ValueError};
 /// The retentions that a feed may have. The cursor of an idle reader moves once a second, and must stay within it.
 const RETENTIONS_MS: core::ops::RangeInclusive<u64> = 5_000..=365 * 86_400_000;
 
-/// The settings of a feed.
+/// The settings of a change feed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Feed {
-    /// The time for which a change can be read.
+    /// How long a change stays readable, in milliseconds.
     pub retention_ms: u64,
-    /// True if a change has a copy of its string, which doubles the bytes of a write.
+    /// Whether changes include the new string value, which doubles the bytes written.
     pub has_values: bool,
 }
 
@@ -59,10 +59,10 @@ impl Default for Feed {
 }
 
 impl Feed {
-    /// The feed of `kv.system`, by which leases end and waiters learn of their turn.
+    /// The settings of the `kv.system` feed, which drives lease expiry and notifies lock waiters.
     pub const OF_LEASES: Self = Self { retention_ms: 60_000, has_values: true };
 
-    /// The feed from which continuous backup learns the keys that have changed.
+    /// The settings of the feed that continuous backup uses to find changed keys.
     pub const OF_BACKUPS: Self = Self { retention_ms: 3_600_000, has_values: false };
 
     #[doc(hidden)]
@@ -77,7 +77,7 @@ impl Feed {
         }
     }
 
-    /// The refusal of a watch in a keyspace that has none.
+    /// Returns the error for a watch on a keyspace that has no change feed.
     pub fn missing() -> ValueError {
         ErrorKind::NoFeed.because("the keyspace has no feed; turn it on with 'kv feed on'")
     }

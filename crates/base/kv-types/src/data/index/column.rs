@@ -17,21 +17,21 @@ use super::shape::invalid;
 use crate::level::FormatLevel;
 use crate::values::ValueError;
 
-/// The type of a column.
+/// The type of an index or table column. For numbers, prefer the `V2` types unless you run clients older than 0.4.0.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum ColumnType {
-    /// Any field, or a JSON string; in the order of the bytes.
+    /// Any hash field, or a JSON string. Sorted in byte order.
     Text,
-    /// A decimal integer of 64 bits, without fraction and exponent.
+    /// A 64-bit decimal integer without a fraction or exponent.
     Integer,
-    /// A finite number, rounded to 64 bits.
+    /// A finite number, rounded to a 64-bit float.
     Float,
-    /// A whole number of 64 bits in any notation, such as `7.0`. `true` and `false` are 1 and 0. Since level 3.
+    /// A whole 64-bit number in any notation, such as `7.0`. `true` and `false` are 1 and 0. Requires format version 3.
     IntegerV2,
-    /// Like [`Self::Float`], but `true` and `false` are 1 and 0. Since level 3.
+    /// Like [`Self::Float`], but `true` and `false` are 1 and 0. Requires format version 3.
     FloatV2,
-    /// `true` or 1, and `false` or 0, read as integers. Since level 3.
+    /// `true` or 1, and `false` or 0, read as integers. Requires format version 3.
     Boolean,
 }
 
@@ -39,7 +39,7 @@ impl ColumnType {
     const ALL: [Self; 6] =
         [Self::Text, Self::Integer, Self::Float, Self::IntegerV2, Self::FloatV2, Self::Boolean];
 
-    /// The value of a hash field with these bytes; NULL if this type cannot read them.
+    /// Parses the contents of a hash field. Returns NULL if they do not fit this type.
     pub fn read(self, text: Bytes) -> Scalar {
         let word: Option<&str> = match str::from_utf8(&text) {
             Ok("true") if self.level() >= FormatLevel::JSON_V2 => Some("1"),
@@ -62,7 +62,7 @@ impl ColumnType {
         .unwrap_or(Scalar::Null)
     }
 
-    /// The name in definitions.
+    /// Returns the type's name as written in definitions, such as `integer-v2`.
     pub fn name(self) -> &'static str {
         match self {
             Self::Text => "text",
@@ -84,7 +84,7 @@ impl ColumnType {
         }
     }
 
-    /// The corresponding type under the rules of level 3.
+    /// Returns the corresponding type under the rules of format version 3.
     #[must_use]
     pub fn v2(self) -> Self {
         match self {
@@ -94,7 +94,7 @@ impl ColumnType {
         }
     }
 
-    /// The level that introduced this type.
+    /// Returns the format version that this type requires.
     pub fn level(self) -> FormatLevel {
         match self {
             Self::Text | Self::Integer | Self::Float => FormatLevel::INDEXES,
@@ -132,17 +132,17 @@ fn whole_number(word: &str) -> Option<i64> {
     number.checked_mul(10_i64.checked_pow(digits_before_point.try_into().ok()?)?)
 }
 
-/// A column. As text it is `PLACE:TYPE`, such as `mail:text` or `$.total:integer`.
+/// An indexed column. Its text form is `PLACE:TYPE`, such as `mail:text` or `$.total:integer`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Column {
-    /// The name of the field, or the path.
+    /// The name of the hash field, or the JSON path.
     pub place: String,
-    /// The type.
+    /// The type of the column.
     pub kind: ColumnType,
 }
 
 impl Column {
-    /// The value that a string has in this column, whose place is a path.
+    /// Extracts the value at this column's path from a JSON document.
     pub fn of_document(&self, document: &[u8]) -> Scalar {
         self.find(document).map_or(Scalar::Null, |written| self.of_json(written))
     }

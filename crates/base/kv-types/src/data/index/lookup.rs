@@ -17,80 +17,80 @@ use crate::op::{Direction, Key, KeyRange, PageLimit};
 use crate::program::Program;
 use crate::values::ValueError;
 
-/// A choice of rows: equal values in the first columns, and perhaps a prefix or a range in the next one.
+/// An index query: exact values for the leading columns, and optionally a prefix or range for the next one.
 ///
-/// Rows come in the order of their values, then of their keys. A prefix or a bound matches no NULL.
+/// Results are sorted by the indexed values, then by key. A prefix or range bound never matches NULL.
 #[derive(Clone, Debug, PartialEq)]
 #[non_exhaustive]
 pub struct Lookup {
-    /// The values of the first columns.
+    /// The exact values of the leading columns.
     pub equal: Vec<Scalar>,
-    /// The bytes with which the text in the next column begins.
+    /// The prefix that the text in the next column must have.
     pub prefix: Option<Bytes>,
     /// The lower and the upper bound of the next column.
     pub bounds: (Bound<Scalar>, Bound<Scalar>),
-    /// The order.
+    /// The sort order. Ascending by default.
     pub direction: Direction,
-    /// The most keys of the page; at most 10,000 count. Default 1,000.
+    /// The maximum number of keys per page. Defaults to 1,000, and is capped at 10,000.
     pub limit: u32,
-    /// The place at which the last page of the same lookup has ended.
+    /// The cursor from the previous page of the same lookup, or `None` for the first page.
     pub cursor: Option<Bytes>,
 }
 
 impl Lookup {
-    /// All rows.
+    /// Matches every key in the index.
     pub fn all() -> Self {
         let (bounds, direction) = ((Bound::Unbounded, Bound::Unbounded), Direction::Forward);
         Self { equal: Vec::new(), prefix: None, bounds, direction, limit: 1_000, cursor: None }
     }
 
-    /// The rows with this value in the first column.
+    /// Matches the keys whose first column equals `value`.
     pub fn equal(value: impl Into<Scalar>) -> Self {
         Self::all().and(value)
     }
 
-    /// Those of them with this value in the next column.
+    /// Also requires the next column to equal `value`.
     #[must_use]
     pub fn and(mut self, value: impl Into<Scalar>) -> Self {
         self.equal.push(value.into());
         self
     }
 
-    /// Those of them whose next column begins with these bytes.
+    /// Also requires the next column to start with `prefix`.
     #[must_use]
     pub fn prefix(self, prefix: impl Into<Bytes>) -> Self {
         Self { prefix: Some(prefix.into()), ..self }
     }
 
-    /// Those of them whose next column lies in a range.
+    /// Also requires the next column to be within `range`.
     #[must_use]
     pub fn range<T: Into<Scalar> + Clone>(self, range: impl RangeBounds<T>) -> Self {
         let bound = |bound: Bound<&T>| bound.cloned().map(T::into);
         Self { bounds: (bound(range.start_bound()), bound(range.end_bound())), ..self }
     }
 
-    /// The same, from the last row to the first.
+    /// Returns results in descending order.
     #[must_use]
     pub fn reverse(self) -> Self {
         Self { direction: Direction::Backward, ..self }
     }
 
-    /// The same, in pages of at most so many keys.
+    /// Sets the maximum number of keys per page.
     #[must_use]
     pub fn limit(self, limit: u32) -> Self {
         Self { limit, ..self }
     }
 
-    /// The same, behind the page that has ended with this cursor.
+    /// Continues after the page that returned `cursor`. `None` starts again from the first page.
     #[must_use]
     pub fn after(self, cursor: Option<Bytes>) -> Self {
         Self { cursor, ..self }
     }
 
-    /// The question for the shards, without a timestamp.
+    /// Builds the request for the shards, without a timestamp.
     ///
     /// # Errors
-    /// If the lookup does not fit the columns. *No node was asked.*
+    /// Fails if the lookup does not match the index's columns. *No request was sent.*
     pub fn select(&self, shape: &Arc<Shape>) -> Result<Select, ValueError> {
         let (mut start, mut end) = self.span(&shape.columns)?;
         // A cursor only narrows the range, wherever it comes from.

@@ -26,17 +26,17 @@ const TEXT: u8 = 3;
 /// A byte above all tags.
 pub(super) const END: u8 = 255;
 
-/// The value of a column.
+/// A column value in an index or SQL row, or a query parameter.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum Scalar {
-    /// The value is missing, or is not of the column's type. It sorts first.
+    /// The value is missing or does not fit the column's type. NULL sorts first.
     Null,
     /// An integer.
     Integer(i64),
     /// A finite number.
     Float(f64),
-    /// Any bytes. A lookup in a column of numbers reads them as one.
+    /// A byte string. A lookup on a numeric column parses it as a number.
     Text(Bytes),
 }
 
@@ -49,7 +49,7 @@ impl Scalar {
         matches!(self, Self::Null)
     }
 
-    /// The value if it is a number, rounded if it is a large integer.
+    /// Returns the value as a float, or `None` if it is not a number. Large integers are rounded.
     pub fn as_float(&self) -> Option<f64> {
         match self {
             Self::Integer(number) => Some(*number as f64),
@@ -58,7 +58,7 @@ impl Scalar {
         }
     }
 
-    /// The order of SQL: NULL, then the numbers by their exact values, then the texts by their bytes.
+    /// Compares in SQL order: NULL first, then numbers by exact value, then text in byte order.
     pub fn order(&self, other: &Self) -> Ordering {
         match (self, other) {
             (Self::Integer(one), Self::Integer(other)) => one.cmp(other),

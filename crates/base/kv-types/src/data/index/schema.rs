@@ -373,30 +373,30 @@ impl Schema {
     }
 }
 
-/// The state of an index on a shard, or on all of them.
+/// The build progress and size of an index, on one shard or summed over all shards.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Build {
-    /// The shards that have built it.
+    /// The number of shards that have finished building the index.
     pub built_count: u32,
-    /// The keys that the build has passed.
+    /// The number of keys processed so far.
     pub keys_done: u64,
-    /// The keys that it has to pass. A shard counts them first, so this grows for a while.
+    /// The total number of keys to process. It grows at first, while the shards count their keys.
     pub key_count: u64,
-    /// The time that the build will need at its pace so far; none before it has one.
+    /// The estimated time remaining in milliseconds, or `None` if there is no estimate yet.
     pub left_ms: Option<u64>,
-    /// The rows, also of keys that have expired and are not swept.
+    /// The number of index entries, including those of expired keys that have not been garbage collected.
     pub row_count: u64,
-    /// Their bytes, without old versions and copies.
+    /// The size of the entries in bytes, excluding old versions and replicas.
     pub bytes: u64,
 }
 
 impl Build {
-    /// The keys that the build has yet to pass.
+    /// Returns the number of keys still to process.
     pub fn keys_left(&self) -> u64 {
         self.key_count.saturating_sub(self.keys_done)
     }
 
-    /// Adds a further shard. Shards build side by side, so the slowest has the time.
+    /// Adds the figures of another shard. Shards build in parallel, so the slowest determines the time remaining.
     #[doc(hidden)]
     pub fn add(&mut self, other: &Self) {
         self.built_count = self.built_count.saturating_add(other.built_count);
@@ -408,21 +408,21 @@ impl Build {
     }
 }
 
-/// The schema as the leader of the meta group knows it.
+/// The index definitions and their build progress, as reported by the meta leader.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SchemaView {
-    /// The schema.
+    /// The definitions of all indexes.
     pub schema: Arc<Schema>,
-    /// The version that all shards are known to follow.
+    /// The latest version that all shards are known to have applied.
     pub followed: u64,
     /// The number of shards.
     pub shard_count: u32,
-    /// The indexes by their ids, as the shards have reported within about a second.
+    /// The progress of each index by ID, about a second old at most.
     pub builds: BTreeMap<u32, Build>,
 }
 
 impl SchemaView {
-    /// The state of an index on all shards.
+    /// Returns the progress and size of an index, summed over all shards.
     pub fn build(&self, id: u32) -> Build {
         self.builds.get(&id).copied().unwrap_or_default()
     }

@@ -22,13 +22,13 @@ pub const COLUMNS_MAX: usize = 4;
 /// The longest prefix, field name and path.
 pub const WORD_BYTES_MAX: usize = 256;
 
-/// The values that an index reads. Keys of other types have no row.
+/// The type of value that an index covers. Keys of other types are not indexed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum Source {
-    /// Hashes, by field.
+    /// Hashes. Each column is a field.
     Fields,
-    /// Strings, by a path into their JSON.
+    /// JSON strings. Each column is a JSON path.
     Paths,
 }
 

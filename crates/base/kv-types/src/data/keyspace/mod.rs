@@ -67,18 +67,18 @@ const FEEDS: u32 = 0xe000_0000;
 impl KeyspaceId {
     /// The default keyspace.
     pub const DEFAULT: Self = Self(0);
-    /// A row for each key of which something expires, in the order of the times.
+    /// Internal: one row for each key that has a TTL or an expiring field, ordered by expiry time.
     pub const DUE: Self = Self(NODES | SCRIPTS);
-    /// The queue of subtrees that are to be removed.
+    /// Internal: the queue of subtrees awaiting garbage collection.
     pub const GARBAGE: Self = Self(Self::DUE.0 + 1);
-    /// Results that are too large for the session table.
+    /// Internal: results that are too large for the session table.
     pub const RESULTS: Self = Self(Self::DUE.0 + 2);
-    /// The history and the leases of the etcd API.
+    /// Internal: the history and leases of the etcd API.
     pub const ETCD_HISTORY: Self = Self(Self::DUE.0 + 3);
-    /// A row for each etcd key that has a lease.
+    /// Internal: one row for each etcd key that has a lease.
     pub const ETCD_ATTACHED: Self = Self(Self::DUE.0 + 4);
 
-    /// Returns whether clients may have keys here.
+    /// Returns whether clients may store keys in this keyspace.
     pub const fn is_of_clients(self) -> bool {
         self.0 < SCRIPTS
     }
@@ -88,13 +88,13 @@ impl KeyspaceId {
         self.0 >= EVENTUAL && self.is_of_clients()
     }
 
-    /// The keyspace with the nodes of this one's collections.
+    /// Returns the internal keyspace that stores the tree nodes of this keyspace's collections.
     #[must_use]
     pub const fn of_nodes(self) -> Self {
         Self(self.0 | NODES)
     }
 
-    /// The keyspace with the rows of an index.
+    /// Returns the internal keyspace that stores the entries of an index.
     pub const fn of_index(id: u32) -> Self {
         Self(INDEXES + id)
     }
@@ -109,7 +109,7 @@ impl KeyspaceId {
         Self(FEEDS + id)
     }
 
-    /// Returns whether this is the keyspace of a feed's rows.
+    /// Returns whether this keyspace stores the rows of a change feed.
     pub const fn is_of_feed(self) -> bool {
         self.0 >> 28 == FEEDS >> 28
     }
@@ -126,25 +126,25 @@ impl KeyspaceId {
     }
 }
 
-/// A property of a keyspace; without a number, its absence.
+/// A keyspace setting. Pass `Some` to set a value, or `None` to restore the default.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum Setting {
-    /// The time for which old versions can be read, instead of the one that the nodes have.
+    /// How long old versions stay readable, in milliseconds. Defaults to the retention period of the nodes.
     RetentionMs(Option<u64>),
-    /// The lifetime of new values that are given none.
+    /// The TTL of values written without one, in milliseconds. By default, values do not expire.
     DefaultTtlMs(Option<u64>),
-    /// The size of keys and values from which on nothing is added.
+    /// The quota on keys and values, in bytes. A full keyspace rejects writes that add data. Unlimited by default.
     BytesMax(Option<u64>),
-    /// N: the number of homes of each key. A keyspace that is made with it is eventual, for good.
+    /// The replication factor (N). A keyspace created with this setting is permanently eventually consistent.
     Replicas(Option<u64>),
-    /// W: the number of nodes that have a write before it is answered; without it, 1.
+    /// The write quorum (W) of an eventual keyspace: how many nodes must store a write. Defaults to 1.
     Write(Option<u64>),
-    /// R: the number of nodes that a read asks; without it, 1.
+    /// The read quorum (R) of an eventual keyspace: how many nodes a read consults. Defaults to 1.
     Read(Option<u64>),
-    /// Writes that do not know of each other are kept side by side. It is set for good at the creation.
+    /// Keeps concurrent writes to an eventual keyspace as siblings. This can be chosen only at creation.
     Siblings,
-    /// Only this client may write, because it is restoring the keyspace; see [`seal`]. Since level 4.
+    /// Only the client with this ID may write, while it restores the keyspace; see [`seal`]. Requires format version 4.
     #[doc(hidden)]
     Sealed(Option<u64>),
 }
@@ -190,38 +190,38 @@ impl Setting {
     }
 }
 
-/// A named keyspace.
+/// A named keyspace: a namespace for keys, with its own settings.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Keyspace {
-    /// The id in its keys.
+    /// The ID that its keys carry.
     pub id: KeyspaceId,
-    /// The name.
+    /// The name of the keyspace.
     pub name: String,
-    /// True while all shards together have reached its size limit.
+    /// Whether the keyspace has reached its size limit, summed over all shards.
     pub is_full: bool,
     /// At most one of each kind. They are a list, so that further kinds change no format.
     settings: Vec<Setting>,
 }
 
 impl Keyspace {
-    /// The name that it had and the version of the catalog at its drop, if it is retired.
+    /// For a dropped keyspace, returns its former name and the catalog version at which it was dropped.
     pub fn retired(&self) -> Option<(&str, u64)> {
         let (name, version) = self.name.split_once(' ')?;
         Some((name, version.parse().ok()?))
     }
 
-    /// Returns whether the store keeps things of its own in it.
+    /// Returns whether this is a system keyspace, which holds the store's own data.
     #[doc(hidden)]
     pub fn is_system(&self) -> bool {
         SYSTEM_NAMES.contains(&self.name.as_str())
     }
 
-    /// The number of a setting, such as `Setting::BytesMax`, if the keyspace has one.
+    /// Returns the value of a setting, as in `setting(Setting::BytesMax)`, or `None` if it is not set.
     pub fn setting(&self, kind: fn(Option<u64>) -> Setting) -> Option<u64> {
         self.settings.iter().find(|setting| setting.is_like(kind(None)))?.number()
     }
 
-    /// The settings that have a number.
+    /// Returns the settings that have a value.
     pub fn settings(&self) -> Vec<Setting> {
         let is_set = |setting: &Setting| setting.number().is_some() && !setting.is_seal();
         self.settings.iter().copied().filter(is_set).collect()
@@ -232,7 +232,7 @@ impl Keyspace {
         self.setting(Setting::Sealed).is_some()
     }
 
-    /// N, W or R of an eventual keyspace.
+    /// Returns N, W or R of an eventual keyspace, as in `count(Setting::Write)`.
     pub fn count(&self, kind: fn(Option<u64>) -> Setting) -> u32 {
         self.setting(kind).map_or(1, |count| count as u32)
     }
@@ -274,7 +274,7 @@ impl Keyspace {
         }
     }
 
-    /// Refuses to let the keyspace grow to `bytes` on one shard.
+    /// Checks whether the keyspace may grow to `bytes` on one shard.
     #[doc(hidden)]
     pub fn check_room(&self, bytes: u64) -> Result<(), ValueError> {
         let Some(max) = self.setting(Setting::BytesMax).filter(|max| self.is_full || bytes > *max)
@@ -673,13 +673,13 @@ impl Catalog {
 /// Bytes of the keys and values in named keyspaces, without old versions and copies.
 pub type Usage = alloc::collections::BTreeMap<KeyspaceId, u64>;
 
-/// The keyspaces as the leader of the meta group knows them.
+/// All named keyspaces and their sizes, as reported by the meta leader.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Keyspaces {
-    /// The catalog.
+    /// The keyspaces and their settings.
     pub catalog: Catalog,
-    /// The version of the catalog that all shards are known to follow.
+    /// The latest version that all shards are known to have applied.
     pub followed: u64,
-    /// The sizes, as the shards have reported them within about a second.
+    /// The sizes of the keyspaces, about a second old at most.
     pub usage: Usage,
 }

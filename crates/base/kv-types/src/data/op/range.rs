@@ -13,14 +13,14 @@ use super::{Direction, Key, KeyRange};
 use crate::id::KeyspaceId;
 
 impl KeyRange {
-    /// All keys of the default keyspace that begin with `prefix`.
+    /// Returns the range of all keys that start with `prefix`, in the default keyspace.
     pub fn prefix(prefix: impl Into<Bytes>) -> Self {
         let start = Key::new(prefix);
         let end = end_of_prefix(&start.bytes).map_or_else(end_of_keyspace, Key::new);
         Self { start, end: Some(end) }
     }
 
-    /// The same range of bytes in another keyspace.
+    /// Returns this range moved to another keyspace.
     #[must_use]
     pub fn within(self, keyspace: KeyspaceId) -> Self {
         let is_open = |end: &Key| end.bytes.is_empty() && end.keyspace != KeyspaceId::DEFAULT;
@@ -34,7 +34,7 @@ impl KeyRange {
         self.end.as_ref().is_none_or(|end| *end <= end_of(self.start.keyspace))
     }
 
-    /// The same range, but closed at the end of its keyspace if it has no end.
+    /// Bounds an unbounded range at the end of its keyspace.
     #[must_use]
     pub fn closed(self) -> Self {
         Self { end: Some(self.end.unwrap_or_else(|| end_of(self.start.keyspace))), ..self }

@@ -12,42 +12,40 @@ use crate::id::{ClusterId, RequestId, SessionId, ShardId, Timestamp};
 /// The outcome of a transaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum TxnOutcome {
-    /// All of it took effect.
+    /// The transaction committed, and all of its writes took effect.
     Committed {
         /// The commit timestamp, which is the version of all its writes.
         commit_ts: Timestamp,
     },
-    /// None of it took effect, or ever will.
+    /// The transaction was aborted. None of its writes took effect, or ever will.
     Aborted,
 }
 
-/// The id of a commit whose answer did not come. Any process can use it to ask for the outcome.
+/// Identifies a commit whose outcome is unknown. Any process can use it to look up the outcome.
 ///
-/// Its text is `SHARD-OPENED-NONCE-NUMBER-SEQUENCE-CHECK`, as in
-/// `s3-17-00000000deadbeef-4-9-2dde84a8`. The *check* is a hash over the other parts and the
-/// cluster. A question settles an undecided transaction as aborted, so a mistyped id, or one of
-/// another cluster, would get a wrong answer. The check makes sure that such an id is refused.
+/// Its text form is `SHARD-OPENED-NONCE-NUMBER-SEQUENCE-CHECK`, as in `s3-17-00000000deadbeef-4-9-2dde84a8`. `CHECK` is
+/// a hash of the other parts and the cluster ID. A lookup aborts an undecided transaction, so a mistyped ID or one from
+/// another cluster would get a wrong result. The hash ensures that such an ID is rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct OutcomeId {
-    /// The shard whose log decides.
+    /// The shard whose log decides the outcome.
     pub anchor: ShardId,
     /// The transaction.
     pub txn: TxnId,
-    /// Number of the decision's request in the session of the transaction.
+    /// The sequence number of the commit decision in the transaction's session.
     pub sequence: u64,
     check: u32,
 }
 
 impl OutcomeId {
-    /// The id of a transaction whose anchor decides under `request`, which belongs to the same
-    /// session.
+    /// Creates the ID of a transaction that `anchor` decides under `request`, which must be from the same session.
     pub fn new(cluster: ClusterId, anchor: ShardId, txn: TxnId, request: RequestId) -> Self {
         assert_eq!(request.session, txn.session, "a decision is of its transaction's session");
         let id = Self { anchor, txn, sequence: request.sequence, check: 0 };
         Self { check: id.check_in(cluster), ..id }
     }
 
-    /// Returns whether this id, exactly as it is, comes from this cluster.
+    /// Returns whether this ID is intact and was issued for `cluster`.
     pub fn is_of(&self, cluster: ClusterId) -> bool {
         self.check == self.check_in(cluster)
     }

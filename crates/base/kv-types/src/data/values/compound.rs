@@ -16,27 +16,27 @@ use super::op::{
 use super::output::{ErrorKind, Output, ValueError};
 use crate::op::Key;
 
-/// A way to combine sets.
+/// A set operation: union, intersection or difference.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Algebra {
-    /// The members of any set.
+    /// The members that are in any of the sets.
     Union,
-    /// The members of all sets.
+    /// The members that are in all of the sets.
     Intersection,
-    /// The members of the first set that no other one has.
+    /// The members of the first set that are in none of the others.
     Difference,
 }
 
-/// A way to combine strings bit by bit. Shorter strings count as filled with zeros.
+/// A bitwise operation on strings. Shorter strings are padded with zeros.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum BitLogic {
-    /// One where all have one.
+    /// Bitwise AND.
     And,
-    /// One where any has one.
+    /// Bitwise OR.
     Or,
-    /// One where an odd number has one.
+    /// Bitwise exclusive OR.
     Xor,
-    /// One where the only string has zero.
+    /// Bitwise NOT of a single string.
     Not,
 }
 

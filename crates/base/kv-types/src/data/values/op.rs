@@ -244,56 +244,57 @@ pub enum End {
     Back,
 }
 
-/// The condition for setting a value.
+/// The condition under which a string or hash field is written.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Only {
-    /// None.
+    /// Write unconditionally.
     #[default]
     Always,
-    /// There is no value (`NX`).
+    /// Write only if no value exists (Redis `NX`).
     Absent,
-    /// There is a value (`XX`).
+    /// Write only if a value exists (Redis `XX`).
     Present,
 }
 
-/// The condition for setting an expiry or a score. No expiry counts as the greatest one; a new
-/// member gets its score unless the condition is `Present`.
+/// The condition under which a TTL or score is set.
+///
+/// A missing TTL counts as infinite. A new member gets its score under any condition except `Present`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum When {
-    /// None.
+    /// Set unconditionally.
     #[default]
     Always,
-    /// There is none (`NX`).
+    /// Set only if there is no TTL or score yet (Redis `NX`).
     Absent,
-    /// There is one (`XX`).
+    /// Set only if there already is a TTL or score (Redis `XX`).
     Present,
-    /// The new one is greater (`GT`).
+    /// Set only if the new value is greater than the current one (Redis `GT`).
     Greater,
-    /// The new one is less (`LT`).
+    /// Set only if the new value is less than the current one (Redis `LT`).
     Less,
 }
 
-/// The expiry of a value that replaces another one.
+/// The TTL to give a value when writing it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Lifetime {
-    /// The default of the keyspace, if it has one.
+    /// Use the keyspace's default TTL, or no TTL if it has none.
     #[default]
     Default,
-    /// That of the old value.
+    /// Keep the TTL of the previous value (Redis `KEEPTTL`).
     Keep,
-    /// This one.
+    /// Use this TTL or expiry time.
     Until(Expiry),
 }
 
-/// A part of a sorted set.
+/// A range of members in a sorted set.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Span {
-    /// From one rank to another.
+    /// The members from one rank to another, inclusive. Ranks start at 0, and negative ranks count from the end.
     Ranks(i64, i64),
-    /// From a lower score to a higher one.
+    /// The members with scores between a lower and an upper bound.
     Scores(Bound<Number>, Bound<Number>),
-    /// From a lower name to a higher one, in the order of the names, whatever the scores are.
+    /// The members between a lower and an upper bound in byte order, regardless of their scores.
     Names(Bound<Bytes>, Bound<Bytes>),
 }
 
@@ -301,7 +302,7 @@ impl Span {
     /// All members.
     pub const ALL: Self = Self::Ranks(0, -1);
 
-    /// The members with scores in a range, such as `1.0..=2.0`.
+    /// Selects the members whose scores are in `range`, such as `1.0..=2.0`.
     pub fn scores(range: impl core::ops::RangeBounds<f64>) -> Self {
         Self::Scores(
             range.start_bound().cloned().map(Number),
@@ -309,7 +310,7 @@ impl Span {
         )
     }
 
-    /// The members with names in a range, such as `"a".."n"`.
+    /// Selects the members whose names are in `range`, such as `"a".."n"`.
     pub fn names<N: Into<Bytes> + Clone>(range: impl core::ops::RangeBounds<N>) -> Self {
         Self::Names(
             range.start_bound().cloned().map(N::into),

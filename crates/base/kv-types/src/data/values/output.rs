@@ -14,17 +14,17 @@ use super::time::Moment;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum Kind {
-    /// A byte string, which may be a counter or a field of bits.
+    /// A byte string. Counters and bitmaps are strings too.
     String,
-    /// Byte strings in a row.
+    /// A list of byte strings.
     List,
-    /// Distinct byte strings.
+    /// A set of unique byte strings.
     Set,
-    /// Distinct byte strings, in the order of their scores.
+    /// A set of unique byte strings, ordered by score.
     SortedSet,
-    /// Fields with values.
+    /// A map of fields to values.
     Hash,
-    /// Entries in the order of their ids, with the notes of their readers.
+    /// A stream: entries ordered by ID, with the state of their consumer groups.
     Stream,
 }
 
@@ -53,12 +53,12 @@ impl PartialEq for Number {
 
 impl Eq for Number {}
 
-/// The result of an operation. Each operation names its variant.
+/// The untyped result of an operation. The variant depends on the operation.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Output {
-    /// No result, or one that does not exist.
+    /// The operation has no result, or the requested value does not exist.
     None,
-    /// A number; 1 and 0 also stand for yes and no.
+    /// An integer, or a boolean as 1 or 0.
     Int(i64),
     /// A score, or the value of a counter.
     Float(Number),
@@ -68,9 +68,9 @@ pub enum Output {
     Kind(Kind),
     /// Elements or members.
     Items(Vec<Bytes>),
-    /// A number for each member or field that was named.
+    /// One integer for each requested member or field.
     Ints(Vec<i64>),
-    /// The value of each field that was named.
+    /// The value of each requested field.
     Values(Vec<Option<Bytes>>),
     /// Members with their scores.
     Scored(Vec<(Bytes, Number)>),
@@ -138,56 +138,58 @@ pub struct ValueError {
     pub text: String,
 }
 
-/// The reason for which an operation on a value or keyspace changed nothing. Its number is the code
-/// of the refusal.
+/// The reason why an operation on a value, keyspace, index or lease was rejected. *Nothing was changed.*
+///
+/// The discriminant is the error code on the wire.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum ErrorKind {
-    /// The key holds another type.
+    /// The key holds a value of a different type.
     WrongType = 100,
-    /// The value is no integer of 64 bits.
+    /// The value is not a 64-bit integer.
     NotAnInteger,
-    /// The value or score is no number.
+    /// The value or score is not a number.
     NotANumber,
-    /// The sum does not fit.
+    /// The result of an increment would overflow.
     Overflow,
     /// An index or a time is out of range.
     OutOfRange,
-    /// A value, member, request or result has too many bytes.
+    /// A value, member, request or result exceeds its size limit.
     TooLarge,
     /// A request or result has too many elements.
     TooMany,
-    /// The operation would hold up its shard for too long.
+    /// The operation would block its shard for too long.
     TooMuchWork,
-    /// Arguments contradict each other, or make no sense.
+    /// The arguments are invalid or contradict each other.
     Invalid,
     /// The keyspace does not exist.
     NoKeyspace,
-    /// A keyspace of that name exists.
+    /// A keyspace with this name already exists.
     KeyspaceExists,
     /// The keyspace has reached its size limit.
     KeyspaceFull,
-    /// The rows of the value do not fit together.
+    /// The stored rows of the value are inconsistent.
     Broken,
-    /// The key has several siblings, and one value was asked for.
+    /// The key has several siblings, but the operation requires a single value.
     Conflict,
     /// The index does not exist, or is not built.
     NoIndex,
-    /// An index of that name exists.
+    /// An index with this name already exists.
     IndexExists,
-    /// Another key has the value in a unique index.
+    /// The write would violate a unique index.
     Duplicate,
-    /// The write brings a value into a unique index, which only a transaction of this release may do.
+    /// The write adds a value to a unique index without the uniqueness check, which requires a transaction from a
+    /// client that supports the index.
     Unchecked,
-    /// The keyspace has no feed.
+    /// The keyspace has no change feed.
     NoFeed,
-    /// The feed lacks changes behind the cursor.
+    /// The change feed no longer has all changes after the cursor.
     CursorTooOld,
-    /// The lease has ended, or never existed.
+    /// The lease has expired, was revoked or never existed.
     NoLease,
-    /// The token is not that of the lock's holder.
+    /// The fencing token does not belong to the lock's current holder.
     NotHolder,
-    /// The keyspace is being restored, or belongs to a standby.
+    /// The keyspace is read-only because it is being restored or belongs to a standby.
     ReadOnly,
 }
 
@@ -218,12 +220,12 @@ impl ErrorKind {
         Self::ReadOnly,
     ];
 
-    /// The reason with this code of a refusal.
+    /// Returns the kind for an error code, or `None` if the code is unknown.
     pub fn from_code(code: u16) -> Option<Self> {
         Self::ALL.into_iter().find(|kind| *kind as u16 == code)
     }
 
-    /// An error of this kind.
+    /// Creates an error of this kind with a message.
     pub fn because(self, text: impl Into<String>) -> ValueError {
         ValueError { kind: self, text: text.into() }
     }

@@ -26,12 +26,12 @@ pub struct Moment {
     pub lag_ms: u64,
 }
 
-/// The end of a value.
+/// When a value expires.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Expiry {
-    /// So many milliseconds after the operation.
+    /// A TTL in milliseconds, counted from the operation.
     After(u64),
-    /// So many milliseconds after the beginning of 1970.
+    /// An absolute time, as Unix time in milliseconds.
     At(u64),
 }
 
