@@ -169,14 +169,6 @@ impl Store {
     }
 }
 
-/// Amount of work of a heavy test: the first number, or the second one with `KV_TEST_SCALE=full`.
-fn scale(few: usize, many: usize) -> usize {
-    match std::env::var("KV_TEST_SCALE").as_deref() {
-        Ok("full") => many,
-        _ => few,
-    }
-}
-
 /// Cuts the text, or changes some of its bytes to others that may mean something; none if it is not
 /// text any more.
 fn broken(rng: &mut Rng, text: &str) -> Option<String> {
@@ -210,7 +202,7 @@ fn what_is_whole_is_read_and_holds() {
 
 #[test]
 fn long_histories_that_are_broken_are_read_or_refused() {
-    let (lines, changes) = (scale(3_000, 1_000_000), scale(40, 12));
+    let (lines, changes) = (kv_features::scaled(3_000, 1_000_000), kv_features::scaled(40, 12));
     for (kind, format) in KINDS {
         let mut rng = Rng(kind as u64);
         let text = kind.record(&mut rng, lines);
@@ -231,7 +223,7 @@ fn short_histories_that_are_broken_are_checked() {
     let options = Options { budget_steps: Some(20_000), ..Options::default() };
     for (kind, format) in KINDS {
         let mut counts = [0; 3];
-        for seed in 0..scale(300, 5_000) {
+        for seed in 0..kv_features::scaled(300, 5_000) {
             let mut rng = Rng(seed as u64);
             let text = kind.record(&mut rng, 30);
             let Some(text) = broken(&mut rng, &text) else { continue };

@@ -346,8 +346,7 @@ fn registers(plans: &[Plan]) -> TxnHistory {
 }
 
 fn histories() -> u64 {
-    let is_full = std::env::var("KV_TEST_SCALE").is_ok_and(|scale| scale == "full");
-    if is_full { 30_000 } else { 2_000 }
+    kv_features::scaled(2_000, 30_000)
 }
 
 /// Compares the levels of a history. Returns which hold, and how many are undecided.

@@ -96,8 +96,7 @@ fn run(seeds: u64, operations: usize, is_simple: bool) -> Vec<usize> {
 
 #[test]
 fn no_operation_of_a_window_can_be_left_out() {
-    let is_full = std::env::var("KV_TEST_SCALE").is_ok_and(|scale| scale == "full");
-    let sizes = run(if is_full { 30_000 } else { 3_000 }, 6, false);
+    let sizes = run(kv_features::scaled(3_000, 30_000), 6, false);
     assert!(sizes.len() > 1_000, "{} windows", sizes.len());
     assert!(sizes.iter().any(|size| *size > 3), "no window has more than three");
 }

@@ -15,10 +15,7 @@ const STEPS: usize = 6;
 
 /// Count of random histories: the number that is promised with `KV_TEST_SCALE=full`.
 fn history_count() -> u64 {
-    match std::env::var("KV_TEST_SCALE").as_deref() {
-        Ok("full") => 1_000,
-        Ok(_) | Err(_) => 200,
-    }
+    kv_features::scaled(200, 1_000)
 }
 
 /// A cluster whose nodes come and go one by one.

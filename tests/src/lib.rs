@@ -26,6 +26,8 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 
+pub use kv_features::scaled;
+
 /// The root of the workspace.
 ///
 /// # Panics
@@ -50,29 +52,6 @@ pub fn server(package: &str, program: &str) -> PathBuf {
     let path = workspace_root().join("target/servers").join(package).join("bin").join(program);
     assert!(path.exists(), "this test needs {}; run .ci/servers", path.display());
     path
-}
-
-/// How much a long test does.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Scale {
-    /// Enough to notice a mistake within a minute. The default.
-    Ci,
-    /// What the project promises.
-    Full,
-}
-
-impl Scale {
-    /// From `KV_TEST_SCALE`: `ci` or `full`.
-    ///
-    /// # Panics
-    /// On any other value: a typo must not make a test weaker.
-    pub fn from_env() -> Self {
-        match std::env::var("KV_TEST_SCALE").as_deref() {
-            Err(_) | Ok("ci") => Self::Ci,
-            Ok("full") => Self::Full,
-            Ok(other) => panic!("KV_TEST_SCALE is ci or full, not {other:?}"),
-        }
-    }
 }
 
 /// Every file below a folder with its content.

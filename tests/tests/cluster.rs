@@ -13,7 +13,7 @@ use std::thread;
 use kv_client::blocking::Client;
 use kv_core::op::Value;
 use kv_tests::cluster::Cluster;
-use kv_tests::{Scale, wait};
+use kv_tests::{scaled, wait};
 
 /// Writers at a time: enough that appends share a sync.
 const WRITER_COUNT: usize = 16;
@@ -79,10 +79,7 @@ fn nodes_that_move_are_found_by_one_seed() {
 
 #[test]
 fn acknowledged_keys_survive_sigkill_of_each_node_and_of_all() {
-    let key_count = match Scale::from_env() {
-        Scale::Ci => 1_000,
-        Scale::Full => 10_000,
-    };
+    let key_count = scaled(1_000, 10_000);
     let mut cluster = Cluster::builder(3).on_disk().start();
     let client = cluster.client();
     let acknowledged = AtomicUsize::new(0);

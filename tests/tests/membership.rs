@@ -15,7 +15,7 @@ use kv_core::cluster::ClusterMap;
 use kv_core::op::Value;
 use kv_tests::cluster::Cluster;
 use kv_tests::run::Printed;
-use kv_tests::{Scale, wait};
+use kv_tests::{scaled, wait};
 use serde_json::{Value as Json, json};
 
 /// Clients that read and write at a time.
@@ -126,10 +126,7 @@ fn kill_leader_of_a_move(cluster: &mut Cluster, client: &Client, places: &[usize
 #[test]
 #[ignore = "slow"]
 fn members_change_under_load_and_sigkill_without_a_failed_call() {
-    let (pause, rounds) = match Scale::from_env() {
-        Scale::Ci => (300, 1),
-        Scale::Full => (5_000, 3),
-    };
+    let (pause, rounds) = scaled((300, 1), (5_000, 3));
     let mut cluster = Cluster::start(3);
     let client = cluster.client();
     let load = Load::new();

@@ -58,14 +58,6 @@ fn is_linearizable(history: &History, seed: u64) -> bool {
     }
 }
 
-/// Amount of work of a heavy test: the first number, or the second one with `KV_TEST_SCALE=full`.
-pub(super) fn scale(few: u64, many: u64) -> u64 {
-    match std::env::var("KV_TEST_SCALE").as_deref() {
-        Ok("full") => many,
-        _ => few,
-    }
-}
-
 /// Replays an order with each operation once, in real time, and legal in some reading.
 pub(super) fn verify_order(problem: &Problem, order: &[u32], seed: u64) {
     let mut states = vec![State::initial()];
@@ -135,7 +127,7 @@ fn compare_versions(history: &History, cut: usize, seed: u64, found: &mut Found)
 #[test]
 fn versions_order_what_the_search_orders() {
     let mut found = [Found::default(), Found::default()];
-    for seed in 0..scale(6_000, 30_000) {
+    for seed in 0..kv_features::scaled(6_000, 30_000) {
         let mut rng = Rng(seed);
         // Half of the histories tell all versions, as a store that works does.
         let is_told = rng.percent(50);

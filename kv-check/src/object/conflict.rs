@@ -175,9 +175,8 @@ mod tests {
         find: impl Fn(&[Call<A>]) -> Option<Bad>,
         has_order: impl Fn(&[Call<A>], &[usize]) -> bool,
     ) {
-        let is_full = std::env::var("KV_TEST_SCALE").is_ok_and(|scale| scale == "full");
         let (mut draw, mut bad, mut larger) = (Draw(3), 0, 0);
-        for round in 0..if is_full { 30_000 } else { 2_000 } {
+        for round in 0..kv_features::scaled(2_000, 30_000) {
             let count = 2 + draw.below(5);
             let calls: Vec<_> = intervals(&mut draw, count)
                 .into_iter()

@@ -5,7 +5,7 @@ use std::time::Duration;
 use kv_core::gossip::{Entry, GossipMessage, MemberState, Update};
 use kv_core::id::{Generation, NodeId};
 
-use super::network::{Network, scale};
+use super::network::Network;
 
 /// Nodes of a full cluster.
 const COUNT: u64 = 50;
@@ -20,7 +20,7 @@ fn seconds(count: u64) -> Duration {
 
 #[test]
 fn one_seed_is_enough_to_find_all() {
-    for seed in 0..scale(10, 100) {
+    for seed in 0..kv_features::scaled(10, 100) {
         let mut network = Network::new(seed);
         (1..=COUNT).for_each(|node| network.start(node));
         let took = network.run_until_all(seconds(5), Network::are_all_alive);
@@ -32,7 +32,7 @@ fn one_seed_is_enough_to_find_all() {
 #[test]
 fn within_5_seconds_and_with_loss_all_agree_on_a_join_and_all_suspect_a_crashed_node() {
     let (mut joins, mut suspicions) = (vec![], vec![]);
-    for seed in 0..scale(20, 200) {
+    for seed in 0..kv_features::scaled(20, 200) {
         let mut network = Network::settled(seed, COUNT - 1);
         network.loss_per_mille = 100;
         network.start(COUNT);
@@ -55,12 +55,12 @@ fn within_5_seconds_and_with_loss_all_agree_on_a_join_and_all_suspect_a_crashed_
 
 #[test]
 fn without_loss_nobody_is_suspected_falsely() {
-    for seed in 0..scale(1, 3) {
+    for seed in 0..kv_features::scaled(1, 3) {
         let mut network = Network::settled(100 + seed, COUNT);
         let begin = network.now;
         // What is counted elsewhere costs most of the time.
         network.is_counting = false;
-        network.run(seconds(scale(300, 3_600)));
+        network.run(seconds(kv_features::scaled(300, 3_600)));
         assert_eq!(network.accusations(begin).len(), 0, "{:?}", network.accusations(begin).first());
         network.assert_all_alive();
     }
@@ -72,7 +72,7 @@ fn a_node_sends_at_most_2_kib_per_second() {
     let mut network = Network::settled(7, COUNT);
     // So long that the numbers in the messages have grown, in the full test to that of ten hours.
     network.is_counting = false;
-    for minute in 1..=scale(5, 600) {
+    for minute in 1..=kv_features::scaled(5, 600) {
         for node in 1..=COUNT {
             network.set_load(node, minute);
         }
@@ -95,7 +95,7 @@ fn a_node_sends_at_most_2_kib_per_second() {
 /// For 30 s neither half hears the other; then all forgive.
 #[test]
 fn after_a_partition_all_agree_that_all_are_alive() {
-    for seed in 0..scale(5, 50) {
+    for seed in 0..kv_features::scaled(5, 50) {
         let mut network = Network::settled(seed, COUNT);
         network.partition(1..=COUNT / 2);
         network.run(seconds(30));

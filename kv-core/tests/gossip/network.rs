@@ -311,11 +311,3 @@ pub(crate) fn introduction(node: u64) -> Introduction {
         release: Release { protocol: 7, software: "0.1.0".to_owned() },
     }
 }
-
-/// How much a heavy test does: the first number, or the second one with `KV_TEST_SCALE=full`.
-pub(crate) fn scale(ci: u64, full: u64) -> u64 {
-    match std::env::var("KV_TEST_SCALE").as_deref() {
-        Ok("full") => full,
-        Ok(_) | Err(_) => ci,
-    }
-}

@@ -9,9 +9,9 @@ use std::thread;
 
 use kv_client::blocking::Client;
 use kv_core::rng::Rng;
-use kv_tests::Scale;
 use kv_tests::cluster::Cluster;
 use kv_tests::redis::{Connection, Redis};
+use kv_tests::scaled;
 
 /// Commands on keys of any type.
 const COMMON: &str = "TYPE k,DEL k,PERSIST k,PEXPIRETIME k,PEXPIREAT k t w";
@@ -191,7 +191,7 @@ fn expiring_fields_get_the_answers_of_a_current_redis() {
 }
 
 fn compare_types(cluster: &Cluster, redis: &Redis, types: &[(&str, &str)], has_field_expiry: bool) {
-    let count = if Scale::from_env() == Scale::Full { 100_000 } else { 10_000 };
+    let count = scaled(10_000, 100_000);
     let client = cluster.client();
     thread::scope(|scope| {
         for (seed, (other, forms)) in (0..CLIENTS * types.len() as u64).zip(types.iter().cycle()) {

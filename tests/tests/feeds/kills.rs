@@ -10,7 +10,7 @@ use kv_client::blocking::Client;
 use kv_core::rng::Rng;
 use kv_tests::cluster::Cluster;
 use kv_tests::process::Process;
-use kv_tests::{Scale, wait};
+use kv_tests::{scaled, wait};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 
@@ -20,10 +20,7 @@ const HOLDER_COUNT: usize = 8;
 
 /// Kills each node in turn, and calls `meanwhile` while it is down and when it is back.
 fn kill_nodes(cluster: &mut Cluster, mut meanwhile: impl FnMut(&Cluster)) -> usize {
-    let (began, time) = (
-        Instant::now(),
-        Duration::from_secs(if Scale::from_env() == Scale::Full { 300 } else { 0 }),
-    );
+    let (began, time) = (Instant::now(), Duration::from_secs(scaled(0, 300)));
     let mut rounds =
         (0..).take_while(|round| *round < 3 || began.elapsed() < time).map(|round: usize| {
             cluster.kill(round % 3);

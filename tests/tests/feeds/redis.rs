@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use kv_gate::Reply;
 use kv_tests::cluster::Cluster;
 use kv_tests::redis::{Connection, Redis, words};
-use kv_tests::{Scale, wait};
+use kv_tests::{scaled, wait};
 
 use crate::redis::grammar::Grammar;
 
@@ -74,7 +74,7 @@ fn notifications_equal_those_of_redis_but_for_the_listed_differences() {
         Side::new(cluster.redis(0), cluster.redis(1)),
     ];
     let (mut differences, mut equal_count): (BTreeMap<String, String>, usize) = Default::default();
-    for seed in 0..if Scale::from_env() == Scale::Full { 50 } else { 4 } {
+    for seed in 0..scaled(4, 50) {
         let mut grammar = Grammar::new(seed);
         for _ in 0..200 {
             let command: Vec<String> = grammar.command();

@@ -11,7 +11,7 @@ use kv_client::blocking::Client;
 use kv_client::{KeyRange, PageLimit, Value};
 use kv_core::rng::Rng;
 use kv_tests::cluster::Cluster;
-use kv_tests::{Scale, wait};
+use kv_tests::{scaled, wait};
 
 use super::{by_mail, user};
 
@@ -94,7 +94,7 @@ fn no_value_is_taken_twice_while_nodes_are_killed() {
     thread::scope(|scope| {
         (0..CLIENT_COUNT).for_each(|number| _ = scope.spawn(move || race(number)));
         let killer = scope.spawn(|| {
-            for round in 0..if Scale::from_env() == Scale::Full { 30 } else { 3 } {
+            for round in 0..scaled(3, 30) {
                 watch();
                 cluster.kill(round % 3);
                 watch();

@@ -7,9 +7,9 @@ use kv_client::blocking::Client;
 use kv_client::indexes::{ColumnType, Definition, Index, Lookup, Scalar};
 use kv_client::values::ErrorKind;
 use kv_core::rng::Rng;
-use kv_tests::Scale;
 use kv_tests::cluster::Cluster;
 use kv_tests::run::Run;
+use kv_tests::scaled;
 use serde_json::{Value, json};
 
 /// SQLite reads the documents itself. A value of another type is NULL, as the guide says.
@@ -133,8 +133,7 @@ fn sqlite_agrees_on_generated_writes_and_lookups() {
         .column("$.t", ColumnType::Text);
     let indexes = [(unique, ["t", "i"]), (plain, ["f", "t"])]
         .map(|(it, columns)| (client.create_index(&it, |_| {}).unwrap(), columns));
-    let (mut rng, count) =
-        (Rng::fork(1, "sqlite"), if Scale::from_env() == Scale::Full { 100_000 } else { 3_000 });
+    let (mut rng, count) = (Rng::fork(1, "sqlite"), scaled(3_000, 100_000));
     let step = |_| match rng.below(4) as usize {
         which @ 0..2 => look_up(&client, &indexes[which], &mut rng),
         _ => write(&client, &mut rng),

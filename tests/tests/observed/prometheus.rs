@@ -8,7 +8,7 @@ use std::process::Command;
 use kv_tests::cluster::Cluster;
 use kv_tests::process::Process;
 use kv_tests::run::Run;
-use kv_tests::{Scale, build, ports, wait, workspace_root};
+use kv_tests::{build, ports, scaled, wait, workspace_root};
 use serde_json::{Value, json};
 
 use super::{get, put, repeat};
@@ -82,7 +82,7 @@ fn rows(metrics: &str) -> BTreeSet<String> {
 
 fn start_prometheus(dir: &Path, address: &str, targets: &[String]) -> Process {
     // The unit tests of the rules cover their times.
-    let time = if Scale::from_env() == Scale::Ci { "for: 1s" } else { "for: 1m" };
+    let time = scaled("for: 1s", "for: 1m");
     fs::write(dir.join("alerts.yml"), generate(dir).replace("for: 1m", time)).unwrap();
     let config = json!({
         "global": { "scrape_interval": "1s", "evaluation_interval": "1s" },
@@ -158,7 +158,7 @@ fn three_nodes_are_scraped_all_panels_find_data_and_a_death_is_an_alert() {
     cluster.kill(2);
     let down = format!(r#""KvNodeDown", instance="{}""#, admins[2]);
     let alerts = [&down, r#""KvPeerUnreachable", peer="n3""#, r#""KvNoReserve""#];
-    if Scale::from_env() == Scale::Full {
+    if scaled(false, true) {
         wait_for(prometheus, "count_over_time(ALERTS{alertname=\"KvNodeDown\"}[1m]) > 30");
     }
     for alert in alerts {

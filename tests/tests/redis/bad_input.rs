@@ -5,7 +5,7 @@ use std::io::Write as _;
 use kv_gate::Reply;
 use kv_tests::cluster::Cluster;
 use kv_tests::redis::Connection;
-use kv_tests::{Scale, wait};
+use kv_tests::{scaled, wait};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 #[test]
@@ -94,7 +94,7 @@ fn client_that_takes_no_replies_holds_little_memory() {
 fn idle_connections_cost_at_most_20_kib_each() {
     let maximum = getrlimit(Resource::Nofile).maximum;
     setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum }).unwrap();
-    let count: u64 = if Scale::from_env() == Scale::Full { 10_000 } else { 2_000 };
+    let count: u64 = scaled(2_000, 10_000);
     let mut cluster = Cluster::builder(1).frontends().start();
     assert_eq!(cluster.redis(0).say("SET a 1"), "OK");
     let before = cluster.node(0).memory_kib("RssAnon");

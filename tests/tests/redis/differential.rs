@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 use std::thread;
 
 use kv_gate::Reply;
-use kv_tests::Scale;
 use kv_tests::cluster::Cluster;
 use kv_tests::redis::{Connection, Redis, text, words};
+use kv_tests::scaled;
 
 use super::grammar::Grammar;
 use super::patient_cluster;
@@ -169,7 +169,7 @@ impl Pair {
 fn random_commands_are_answered_as_by_redis() {
     let cluster = patient_cluster();
     let redis = Redis::start(&cluster.path("redis.log"));
-    let count = if Scale::from_env() == Scale::Full { 200_000 } else { 24_000 };
+    let count = scaled(24_000, 200_000);
     compare(&cluster, &redis, Grammar::new, count);
 }
 
@@ -178,12 +178,7 @@ fn random_commands_are_answered_as_by_redis() {
 fn newer_commands_are_answered_as_by_a_current_redis() {
     let cluster = patient_cluster();
     let redis = Redis::start_current("redis-server", &cluster.path("redis.log"));
-    compare(
-        &cluster,
-        &redis,
-        Grammar::newer,
-        if Scale::from_env() == Scale::Full { 50_000 } else { 3_000 },
-    );
+    compare(&cluster, &redis, Grammar::newer, scaled(3_000, 50_000));
 }
 
 fn compare(cluster: &Cluster, redis: &Redis, grammar: fn(u64) -> Grammar, count: usize) {

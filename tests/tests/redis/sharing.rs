@@ -4,10 +4,10 @@
 use std::collections::BTreeSet;
 use std::thread;
 
-use kv_tests::Scale;
 use kv_tests::cluster::Cluster;
 use kv_tests::process::Process;
 use kv_tests::redis::{Connection, words};
+use kv_tests::scaled;
 
 use super::grammar::Grammar;
 use super::patient_cluster;
@@ -197,7 +197,7 @@ fn compare(has_feed: bool, has_index: bool) {
     }
     let observers = Observers::start(&cluster, has_feed);
     let mut pairs: Vec<[String; 2]> = Vec::new();
-    for seed in 0..if Scale::from_env() == Scale::Full { 40 } else { 1 } {
+    for seed in 0..scaled(1, 40) {
         pairs.extend(compare_pipelines(&cluster, seed));
         pairs.push(compare_contended(&cluster, seed));
     }

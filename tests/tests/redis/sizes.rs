@@ -3,7 +3,7 @@
 use kv_gate::Reply;
 use kv_tests::cluster::Cluster;
 use kv_tests::redis::{Connection, words};
-use kv_tests::{Scale, wait};
+use kv_tests::{scaled, wait};
 
 use super::patient_cluster;
 
@@ -32,7 +32,7 @@ fn a_script_makes_a_call_for_each_of_as_many_keys() {
 }
 
 fn write_sum_and_delete(script: &str) {
-    let count: usize = if Scale::from_env() == Scale::Full { 100_000 } else { 11_000 };
+    let count: usize = scaled(11_000, 100_000);
     let cluster = patient_cluster();
     let mut client: Connection = cluster.redis(0);
     assert_eq!(words(&client.call(&spread("MSET", 0..count, 2))), ["OK"]);
@@ -48,7 +48,7 @@ fn write_sum_and_delete(script: &str) {
 fn whole_collections_are_read_renamed_and_removed() {
     let cluster = Cluster::builder(1).frontends().start();
     let mut client: Connection = cluster.redis(0);
-    let count: usize = if Scale::from_env() == Scale::Full { 1_000_000 } else { 120_000 };
+    let count: usize = scaled(120_000, 1_000_000);
     for (fill, each, read, per_element) in [
         ("RPUSH l", 1, "LRANGE l 0 -1", 1),
         ("SADD s", 1, "SMEMBERS s", 1),

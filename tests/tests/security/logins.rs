@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use kv_client::access::{AccessChange, hash_password};
 use kv_tests::cluster::Cluster;
 use kv_tests::redis::Connection;
-use kv_tests::{Scale, wait};
+use kv_tests::{scaled, wait};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tokio::net::TcpSocket;
 
@@ -93,7 +93,7 @@ fn cpu_ticks(directory: &Path) -> u64 {
 /// processors and 19 MiB each.
 #[test]
 fn many_logins_are_hashed_one_at_a_time_and_off_the_threads_that_serve() {
-    let count = if Scale::from_env() == Scale::Full { 200 } else { 30 };
+    let count = scaled(30, 200);
     let (mut cluster, hash) = (secured(1, PLAIN_CLIENTS), hash_password(PASSWORD).unwrap());
     for at in 0..count {
         cluster.change(AccessChange::AddUser(format!("user{at}"), Vec::new(), Some(hash)));

@@ -12,8 +12,8 @@ use kv_core::op::Page;
 use kv_core::time::Instant;
 use kv_core::txn::Age;
 use kv_task::Store;
-use kv_tests::Scale;
 use kv_tests::cluster::Cluster;
+use kv_tests::scaled;
 
 /// A client that counts the steps of its transactions. Abandoning one is a step too.
 #[derive(Clone)]
@@ -77,7 +77,7 @@ fn work_of_a_transaction_grows_linearly_with_its_statements() {
     let mut sql = Engine::default()
         .session(Counting(client.store().clone(), Arc::clone(&steps)), KeyspaceId::DEFAULT);
     let mut run = |text: &str| client.wait(sql.query(text, &[])).unwrap();
-    let row_count = if Scale::from_env() == Scale::Full { 10_000 } else { 1_000 };
+    let row_count = scaled(1_000, 10_000);
     // Column `b` has no index.
     for (name, source, column, count) in [
         ("hashes", "HASH", "a", 100),

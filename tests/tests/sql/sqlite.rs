@@ -11,9 +11,9 @@ use std::process::Command;
 use kv_client::blocking::{Rows, Session};
 use kv_client::sql::{Engine, Scalar};
 use kv_core::rng::Rng;
-use kv_tests::Scale;
 use kv_tests::cluster::Cluster;
 use kv_tests::run::{Printed, Run};
+use kv_tests::scaled;
 use serde_json::{Value, json};
 
 const KEY_COUNT: u64 = 60;
@@ -237,10 +237,7 @@ fn compare(
     count: usize,
 ) {
     kv_tests::require("sqlite3");
-    let (mut generator, count) = (
-        Generator(Rng::fork(1, "sql")),
-        if Scale::from_env() == Scale::Full { count * 200 / 3 } else { count },
-    );
+    let (mut generator, count) = (Generator(Rng::fork(1, "sql")), scaled(count, count * 200 / 3));
     let mut steps: Vec<String> = Vec::new();
     while steps.len() < count {
         // A duplicate would end a transaction here, and not in SQLite.

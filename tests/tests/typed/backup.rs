@@ -9,7 +9,7 @@ use kv_client::blocking::Client;
 use kv_client::{ClientError, Value, WriteBatch};
 use kv_core::level::Level;
 use kv_tests::cluster::Cluster;
-use kv_tests::{Scale, wait};
+use kv_tests::{scaled, wait};
 
 const ACCOUNTS: u64 = 200;
 /// Other keys between two accounts, so that the accounts are read in several pages.
@@ -66,7 +66,7 @@ fn the_sum_of_accounts_holds_in_backups_during_which_a_node_dies() {
             .any(|it| it.path().extension().unwrap() == "partial")
     };
     let mut last: Vec<u64> = Vec::new();
-    for round in 0..if Scale::from_env() == Scale::Ci { 2 } else { 20 } {
+    for round in 0..scaled(2, 20) {
         cluster.wait_until_ready();
         let mut command = cluster.kv("--timeout 30 backup").arg(&dir).into_command();
         let backup = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();

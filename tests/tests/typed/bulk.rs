@@ -8,10 +8,10 @@ use std::time::{Duration, UNIX_EPOCH};
 use kv_client::values::{Kind, Only};
 use kv_client::{Bytes, KeyInfo, PageLimit, Value};
 use kv_core::level::Level;
-use kv_tests::Scale;
 use kv_tests::cluster::Cluster;
 use kv_tests::process::Process;
 use kv_tests::run::Printed;
+use kv_tests::scaled;
 
 #[test]
 fn a_listing_and_a_scan_of_one_snapshot_keep_their_rows_apart() {
@@ -134,7 +134,7 @@ fn run_watched(cluster: &Cluster, line: &str, file: &Path, is_due: impl Fn() -> 
 #[test]
 #[ignore = "slow"]
 fn an_import_that_is_interrupted_twice_fills_a_new_cluster() {
-    let count: u64 = if matches!(Scale::from_env(), Scale::Full) { 1_000_000 } else { 60_000 };
+    let count: u64 = scaled(60_000, 1_000_000);
     let (old, new) = (Cluster::builder(1).on_disk().start(), Cluster::builder(3).on_disk().start());
     let mut records = String::new();
     for number in 0..count {

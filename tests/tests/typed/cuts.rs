@@ -6,7 +6,7 @@ use std::{fs, thread};
 use kv_client::blocking::Client;
 use kv_client::{Setting, WriteBatch};
 use kv_tests::cluster::Cluster;
-use kv_tests::{Scale, wait};
+use kv_tests::{scaled, wait};
 
 /// The host of the clients; the nodes have those before.
 const OUTSIDE: usize = 3;
@@ -66,7 +66,7 @@ fn one_node_of_three_goes_on_alone_even_after_a_restart() {
     fill(&carts, 100, 0);
     cluster.hosts().cut(&[0, OUTSIDE], &[1, 2]);
     let (mut puts, mut gets): (Vec<Duration>, Vec<Duration>) = Default::default();
-    for number in 0..if Scale::from_env() == Scale::Full { 20_000 } else { 500 } {
+    for number in 0..scaled(500, 20_000) {
         let begun = Instant::now();
         let version = carts.put(key(number), vec![1; VALUE_BYTES]).unwrap();
         let written = Instant::now();
@@ -95,8 +95,7 @@ fn one_node_of_three_goes_on_alone_even_after_a_restart() {
 #[ignore = "needs root, ip and nft"]
 fn replicas_converge_for_at_most_three_times_the_changed_bytes() {
     let mut cluster = Cluster::builder(3).namespaces().start();
-    let (count, seconds, cases) =
-        if Scale::from_env() == Scale::Full { (100_000, 60, 4) } else { (20_000, 3, 2) };
+    let (count, seconds, cases) = scaled((20_000, 3, 2), (100_000, 60, 4));
     let carts = create_carts(&cluster);
     fill(&carts, 2 * count, 0);
     // The writes of the lone node must reach two others. A restart takes the hints, and leaves the trees.

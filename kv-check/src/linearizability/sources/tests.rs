@@ -7,7 +7,7 @@ use super::super::breadth::BreadthFirst;
 use super::super::moves::Walk;
 use super::super::problem::Problem;
 use super::super::search::Answer;
-use super::super::tests::{scale, verify_order};
+use super::super::tests::verify_order;
 use super::decide;
 use crate::budget::Options;
 use crate::support::{Rng, Workload, mutate, record};
@@ -59,7 +59,7 @@ fn compare(history: &History, cut: usize, seed: u64, counts: &mut Counts) {
 #[test]
 fn the_solver_agrees_with_the_search() {
     let mut counts = Counts::default();
-    for seed in 0..scale(4_000, 40_000) {
+    for seed in 0..kv_features::scaled(4_000, 40_000) {
         let mut rng = Rng(seed);
         let mut history = record(&mut rng, &workload(&mut Rng(seed)));
         let cut = rng.below(history.events.len() + 1);

@@ -5,7 +5,7 @@
 
 use super::super::problem::Problem;
 use super::super::search::{Answer, search};
-use super::super::tests::{scale, verify_order};
+use super::super::tests::verify_order;
 use super::decide;
 use crate::budget::Options;
 use crate::decision::Decision;
@@ -73,7 +73,7 @@ fn compare(history: &History, cut: usize, seed: u64, counts: &mut Counts) {
 
 #[test]
 fn zones_agree_with_the_search() {
-    let rounds = scale(6_000, 30_000);
+    let rounds = kv_features::scaled(6_000, 30_000);
     let mut counts = Counts::default();
     for seed in 0..rounds {
         let mut rng = Rng(seed);

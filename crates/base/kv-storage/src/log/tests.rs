@@ -9,6 +9,7 @@ mod recycling;
 mod space;
 
 use bytes::Bytes;
+use kv_features::scaled;
 use kv_types::id::{AppendId, Incarnation, LogIndex, NodeId, Term};
 use kv_types::rng::Rng;
 use kv_types::storage::{Entry, HardState};
@@ -24,14 +25,6 @@ type Floors = BTreeMap<ShardId, LogId>;
 const INCARNATION: Incarnation = Incarnation(0x77);
 /// Small enough that a script goes through many segments.
 const SMALL: u64 = 3000;
-
-/// Amount of work of a heavy test: the first number, or the second one with `KV_TEST_SCALE=full`.
-fn scale(ci: u64, full: u64) -> u64 {
-    match std::env::var("KV_TEST_SCALE").as_deref() {
-        Ok("full") => full,
-        Ok(_) | Err(_) => ci,
-    }
-}
 
 fn options(segment_bytes: u64) -> LogOptions {
     let mutants = Mutants::NONE;

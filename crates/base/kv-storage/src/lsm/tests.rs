@@ -14,6 +14,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
+use kv_features::scaled;
 use kv_types::id::{KeyspaceId, Timestamp};
 use kv_types::machine::{LocalShardId, StoredKey};
 use kv_types::op::Key;
@@ -39,14 +40,6 @@ fn small_options() -> TreeOptions {
         level0_compact: 2,
         level0_stop: 6,
         ..TreeOptions::new(OWNER)
-    }
-}
-
-/// Number of repetitions of a heavy test, by the environment variable `KV_TEST_SCALE`.
-fn scaled(ci: u64, full: u64) -> u64 {
-    match std::env::var("KV_TEST_SCALE").as_deref() {
-        Ok("full") => full,
-        Ok(_) | Err(_) => ci,
     }
 }
 

@@ -15,6 +15,7 @@ mod open_files;
 mod scrub;
 mod world;
 
+use kv_features::scaled;
 use kv_types::cluster::ClusterRecord;
 use kv_types::codec;
 use kv_types::id::{AppendId, ClusterId, LogId, RequestId, SessionId, ShardId, Timestamp};
@@ -28,14 +29,6 @@ use super::*;
 use crate::causes::chain;
 use crate::identity::IDENTITY_FILE;
 use crate::vfs::{OsVfs, SimDisk, read_all};
-
-/// Amount of work of a heavy test: the first, or the second with `KV_TEST_SCALE=full`.
-fn scaled<T>(ci: T, full: T) -> T {
-    match std::env::var("KV_TEST_SCALE").as_deref() {
-        Ok("full") => full,
-        Ok(_) | Err(_) => ci,
-    }
-}
 
 fn options() -> OpenOptions {
     let options = OpenOptions::new("test", NodeId(2), Incarnation(0xfeed));

@@ -68,14 +68,14 @@ pub(super) fn run_step(log: &mut Log, step: &Step) -> Result<(), LogError> {
 #[ignore = "slow"]
 fn crash_at_every_call_loses_nothing_that_was_answered() {
     let mut crash_count = 0;
-    for script_seed in 0..scale(3, 30) {
+    for script_seed in 0..scaled(3, 30) {
         let script = Script::draw(script_seed, 40);
         let disk = SimDisk::new();
         assert_eq!(script.run(&disk), script.steps.len());
         let call_count = disk.counters().calls;
         let mut unanswered_kept = 0;
         for succeed in 0..=call_count {
-            for seed in 0..scale(16, 64) {
+            for seed in 0..scaled(16, 64) {
                 let disk = SimDisk::new();
                 disk.fail_from_call(succeed);
                 let answered = script.run(&disk);
@@ -190,7 +190,7 @@ impl World {
 fn lives_and_crashes_follow_the_model() {
     let mut faults = crate::vfs::SimDiskCounters::default();
     let (mut recycled, mut reused, mut copied, mut refused) = (0, 0, 0, 0);
-    for seed in 0..scale(150, 3000) {
+    for seed in 0..scaled(150, 3000) {
         let mut world = World::new(seed);
         for _ in 0..20 {
             world.live();

@@ -17,10 +17,10 @@ fn run(log: &mut Log, script: &Script) -> usize {
 #[test]
 fn error_at_every_call_loses_nothing_that_was_answered() {
     let (mut stopped, mut went_on) = (0, 0);
-    for script_seed in 0..scale(3, 30) {
+    for script_seed in 0..scaled(3, 30) {
         let script = Script::draw(script_seed, 40);
         for succeed in 0..400 {
-            for seed in 0..scale(2, 16) {
+            for seed in 0..scaled(2, 16) {
                 let disk = SimDisk::new();
                 disk.set_faults(Default::default(), Rng::fork(seed, "parts"));
                 let (mut log, _) = open(&disk, SMALL).unwrap();
@@ -205,7 +205,8 @@ fn rot_at_every_byte_is_detected_or_in_the_window() {
         let mut judge = Judge::new(whole, before);
         for (number, (name, bytes)) in files.iter().enumerate() {
             for at in 0..bytes.len() {
-                let bits = if scale(0, 1) == 1 { 0..8 } else { (at % 8) as u8..(at % 8) as u8 + 1 };
+                let bits =
+                    if scaled(0, 1) == 1 { 0..8 } else { (at % 8) as u8..(at % 8) as u8 + 1 };
                 for bit in bits {
                     let mut files = files.clone();
                     files[number].1[at] ^= 1 << bit;
@@ -313,7 +314,7 @@ fn missing_file_is_damage_or_harmless() {
 fn misdirected_writes_are_detected_or_in_the_window() {
     let script = Script::draw(5, 30);
     let (mut detected, mut harmless, mut in_window) = (0, 0, 0);
-    for (at, seed) in (0..30).flat_map(|at| (0..scale(100, 1000)).map(move |seed| (at, seed))) {
+    for (at, seed) in (0..30).flat_map(|at| (0..scaled(100, 1000)).map(move |seed| (at, seed))) {
         let disk = SimDisk::new();
         disk.set_faults(Default::default(), Rng::fork(seed, "astray"));
         let (mut log, _) = open(&disk, 6 * SMALL).unwrap();

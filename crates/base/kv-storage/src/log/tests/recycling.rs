@@ -160,14 +160,14 @@ fn spares_of_another_size_are_removed() {
 #[test]
 fn long_run_follows_the_model() {
     let (mut recycled, mut copied) = (0, 0);
-    for seed in 0..scale(6, 60) {
+    for seed in 0..scaled(6, 60) {
         let mut rng = Rng::fork(seed, "long run");
         let (disk, mut model) = (SimDisk::new(), Groups::new());
         let mut id = 0;
         for _ in 0..10 {
             let (mut log, groups) = open(&disk, SMALL).unwrap();
             assert_eq!(groups, model);
-            for _ in 0..scale(150, 600) {
+            for _ in 0..scaled(150, 600) {
                 id += 1;
                 let step = match rng.below(6) {
                     0 => Step::Idle,

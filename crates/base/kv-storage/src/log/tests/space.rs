@@ -138,7 +138,7 @@ fn first_opening_on_a_full_disk_says_so_and_leaves_nothing() {
 #[test]
 fn no_space_at_every_call_is_survived_without_a_restart() {
     let (mut refused, mut at_syncs) = (0, 0);
-    for script_seed in 0..scale(4, 40) {
+    for script_seed in 0..scaled(4, 40) {
         let script = Script::draw(script_seed, 40);
         for succeed in 0..400 {
             let disk = SimDisk::new();
@@ -210,7 +210,7 @@ fn live_on_full_disk(rule: SpaceRule, room: u64, seed: u64) -> (u64, u64) {
 fn full_disk_that_keeps_no_claims_needs_no_restart() {
     for rule in [SpaceRule::Kept, SpaceRule::Copied, SpaceRule::Late] {
         let (mut answered, mut refused) = (0, 0);
-        for seed in 0..scale(20, 200) {
+        for seed in 0..scaled(20, 200) {
             for room in [0, 90, 200, 1000, SMALL, 3 * SMALL] {
                 let life = live_on_full_disk(rule, room, seed);
                 (answered, refused) = (answered + life.0 - 20, refused + life.1);
