@@ -280,7 +280,14 @@ impl Failure {
         if let Self::Unwatched(_) = self {
             return "Check 'kv cluster status'. It is safe to retry the command.";
         }
-        if matches!(self, Self::Client(error) if error.to_string().contains("accepts only TLS")) {
+        if let Self::Client(ClientError::Call { connections, .. }) = self
+            && connections.iter().any(|failure| {
+                matches!(
+                    *failure.error,
+                    kv_client::ConnectionError::Refused(kv_client::HelloRefusal::Insecure(_))
+                )
+            })
+        {
             return "The cluster requires TLS: pass --tls-ca FILE. --endpoints and KV_ENDPOINTS \
                     override the default profile.";
         }

@@ -4,8 +4,7 @@ use std::collections::BTreeMap;
 
 use futures_util::StreamExt as _;
 use kv_client::feeds::{Change, Event, Start, Subject};
-use kv_client::values::ErrorKind;
-use kv_client::{Bytes, Client};
+use kv_client::{Bytes, Client, ErrorKind};
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> Result<(), Box<dyn std::error::Error>> {

@@ -18,18 +18,7 @@ use crate::error::ClientError;
 use crate::transaction::{self, Transaction};
 use crate::values::{Request, Task};
 
-/// Puts and deletes of any keys that take effect together, or not at all. Of several writes to one
-/// key the last counts.
-///
-/// ```no_run
-/// # async fn demo() -> Result<(), Box<dyn std::error::Error>> {
-/// # let client = kv_client::Client::connect(vec!["127.0.0.1:7101".into()])?;
-/// let mut batch = kv_client::WriteBatch::new();
-/// batch.put("order/7", "tea").put("last", "7").delete("draft");
-/// client.write_batch(batch).await?;
-/// # Ok(())
-/// # }
-/// ```
+/// A list of writes for [`Client::write_batch`], which applies them atomically. The last write to a key wins.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct WriteBatch {
     writes: Vec<Op>,
@@ -53,14 +42,14 @@ impl WriteBatch {
         self
     }
 
-    /// Runs a typed update ([`Plan`](crate::values::Plan)). If it fails, the whole batch does. A batch
-    /// with updates takes a request for each of their keys.
+    /// Adds a typed update, such as an increment, from [`Plan`](crate::values::Plan). If it fails, the whole batch fails.
+    /// A batch with updates needs one request for each of their keys.
     pub fn update(&mut self, request: Request) -> &mut Self {
         self.writes.push(Op::update(request));
         self
     }
 
-    /// Number of writes.
+    /// Returns the number of writes.
     pub fn len(&self) -> usize {
         self.writes.len()
     }
@@ -139,7 +128,7 @@ impl Op {
         Self(Action::Step(TxnOp::Delete { key: Key::new(key) }))
     }
 
-    /// Runs a typed update ([`Plan`](crate::values::Plan)). If it fails, the whole transaction does.
+    /// Runs a typed update from [`Plan`](crate::values::Plan). If it fails, the whole transaction fails.
     pub fn update(request: Request) -> Self {
         Self(match request.0 {
             Task::One(key, op) => Action::Step(TxnOp::Run { key, ops: vec![op] }),
@@ -162,12 +151,12 @@ impl Op {
 /// Result of [`Client::txn`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TxnResult {
-    /// True if all conditions held, so that `then` was done; false if `otherwise` was done.
+    /// Whether all conditions held. If so, the `then` branch ran, and otherwise the `otherwise` branch.
     pub is_met: bool,
     /// Results of the gets in that branch, in their order. A value that the branch itself wrote has
     /// the version [`VERSION_BUFFERED`](kv_types::txn::VERSION_BUFFERED).
     pub found: Vec<Option<Found>>,
-    /// The version of the writes; none if there were none.
+    /// The version of the writes, or `None` if there were none.
     pub version: Option<Timestamp>,
 }
 
@@ -341,12 +330,71 @@ fn gathered(actions: Vec<Action>) -> Vec<Action> {
 /// The most keys that [`Client::write_each`] works on at a time.
 const WRITERS_MAX: usize = 128;
 
+/// # Batches and conditional writes
 impl Client {
-    /// Carries out the writes of a batch without the promise of all or nothing, so also in an eventual
-    /// keyspace. Those of one key keep their order. In a strict keyspace it is [`Client::write_batch`].
+    /// Applies a batch of writes atomically, on any shards. Returns their version, or `None` if the batch is empty.
+    ///
+    /// This is the fastest way to write several keys. A batch that is aborted is retried until the timeout.
+    ///
+    /// ```no_run
+    /// # async fn example(client: kv_client::Client) -> Result<(), kv_client::ClientError> {
+    /// let mut batch = kv_client::WriteBatch::new();
+    /// batch.put("order/7", "tea").put("last-order", "7").delete("draft/7");
+    /// client.write_batch(batch).await?;
+    /// # Ok(())
+    /// # }
+    /// ```
     ///
     /// # Errors
-    /// The first error of a write. *Any of the other writes may have been carried out.*
+    /// Nothing was changed unless [`ClientError::is_outcome_unknown`]; in that case, call [`Client::outcome`].
+    #[doc(alias = "MSET", alias = "pipeline")]
+    pub async fn write_batch(&self, batch: WriteBatch) -> Result<Option<Timestamp>, ClientError> {
+        let Some(writes) = batch.writes.iter().map(Op::plain_write).collect() else {
+            return Ok(self.txn(vec![], batch.writes, vec![]).await?.version);
+        };
+        let call = Call::WriteBatch { age: kv_task::Handle::age(self), writes };
+        self.call(call).await.map(answer::committed)
+    }
+
+    /// Runs an if-then-else transaction, like `Txn` in etcd: `then` if all conditions hold, and `otherwise` if not.
+    ///
+    /// It is atomic, and retried after an abort until the timeout. A false condition is not an error, so check
+    /// [`TxnResult::is_met`]. To compute writes from the values that you read, use [`Client::transact`].
+    ///
+    /// ```no_run
+    /// use kv_client::{Compare, Op};
+    ///
+    /// # async fn example(client: kv_client::Client) -> Result<(), kv_client::ClientError> {
+    /// let result = client
+    ///     .txn(
+    ///         vec![Compare::absent("owner"), Compare::value("state", "idle")],
+    ///         vec![Op::put("owner", "me"), Op::put("state", "busy")],
+    ///         vec![Op::get("owner")],
+    ///     )
+    ///     .await?;
+    /// if !result.is_met {
+    ///     println!("owned by {:?}", result.found[0]);
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    /// Nothing was changed unless [`ClientError::is_outcome_unknown`]; in that case, call [`Client::outcome`].
+    pub async fn txn(
+        &self,
+        compares: Vec<Compare>,
+        then: Vec<Op>,
+        otherwise: Vec<Op>,
+    ) -> Result<TxnResult, ClientError> {
+        self.txn_with_outputs(compares, then, otherwise).await.map(|(result, _)| result)
+    }
+
+    /// Applies a batch without atomicity, which an eventual keyspace cannot provide. Writes to the same key keep their
+    /// order. In a strict keyspace, this is [`Client::write_batch`].
+    ///
+    /// # Errors
+    /// Returns the first error. **Any of the other writes may have taken effect.**
     pub async fn write_each(&self, batch: WriteBatch) -> Result<(), ClientError> {
         if !self.is_eventual() {
             return self.write_batch(batch).await.map(drop);
@@ -382,62 +430,6 @@ impl Client {
             let Some(ended) = writers.next().await else { return Ok(()) };
             ended?;
         }
-    }
-
-    /// Makes all writes of a batch take effect at once, exactly once, whatever shards they are on.
-    /// Returns their version; none if there were no writes.
-    ///
-    /// Nothing is read and no lock is held between two requests, so this is the fastest way to
-    /// write several keys. A batch that is aborted, by a deadlock for example, is tried again until
-    /// the deadline.
-    ///
-    /// # Errors
-    /// [`ClientError`]; see [`ClientError::is_outcome_unknown`]. If the outcome is known, *nothing
-    /// was changed*. A batch that is too large is refused before anything is sent.
-    pub async fn write_batch(&self, batch: WriteBatch) -> Result<Option<Timestamp>, ClientError> {
-        let Some(writes) = batch.writes.iter().map(Op::plain_write).collect() else {
-            return Ok(self.txn(vec![], batch.writes, vec![]).await?.version);
-        };
-        let call = Call::WriteBatch { age: kv_task::Handle::age(self), writes };
-        self.call(call).await.map(answer::committed)
-    }
-
-    /// Does `then` if all conditions hold, else `otherwise`: all at one moment. Without conditions
-    /// `then` is done.
-    ///
-    /// Compared and read keys are locked until the end. An aborted transaction is tried again until
-    /// the deadline.
-    ///
-    /// ```no_run
-    /// # async fn demo() -> Result<(), Box<dyn std::error::Error>> {
-    /// # let client = kv_client::Client::connect(vec!["127.0.0.1:7101".into()])?;
-    /// use kv_client::{Compare, Op};
-    ///
-    /// let taken = client
-    ///     .txn(
-    ///         vec![Compare::absent("lock"), Compare::value("state", "idle")],
-    ///         vec![Op::put("lock", "me"), Op::put("state", "busy")],
-    ///         vec![Op::get("lock")],
-    ///     )
-    ///     .await?;
-    /// if !taken.is_met {
-    ///     println!("held by {:?}", taken.found[0]);
-    /// }
-    /// # Ok(())
-    /// # }
-    /// ```
-    ///
-    /// # Errors
-    /// [`ClientError`]; see [`ClientError::is_outcome_unknown`]. If the outcome is known, *nothing
-    /// was changed*. A transaction that is too large is refused before anything is sent. Conditions
-    /// that do not hold are no error.
-    pub async fn txn(
-        &self,
-        compares: Vec<Compare>,
-        then: Vec<Op>,
-        otherwise: Vec<Op>,
-    ) -> Result<TxnResult, ClientError> {
-        self.txn_with_outputs(compares, then, otherwise).await.map(|(result, _)| result)
     }
 
     /// [`Client::txn`], and the results of the operations of its branch that are [separate](Op::separate).

@@ -1,13 +1,32 @@
-//! The same client for code without a runtime.
+//! A blocking client for code without an async runtime.
 //!
-//! Each method waits for that of the async client with the same name.
+//! It has the methods of the [async client](crate::Client), where they are documented. Scans and [watches](Watch) are
+//! iterators, and [leases](Lease) are renewed on the client's own thread.
+//!
+//! ```no_run
+//! use kv_client::KeyRange;
+//! use kv_client::blocking::Client;
+//!
+//! fn main() -> Result<(), Box<dyn std::error::Error>> {
+//!     let client = Client::connect(vec!["127.0.0.1:7101".into()])?;
+//!     client.put("user/1", "Ann")?;
+//!     client.transact(|txn| {
+//!         let number = txn.counter("users").add(1)?;
+//!         txn.put(format!("user/{number}"), "Bob")
+//!     })?;
+//!     for row in client.scan(KeyRange::prefix("user/"))? {
+//!         println!("{:?}", row?.found.value.as_str());
+//!     }
+//!     Ok(())
+//! }
+//! ```
 
 /// Defines methods that block on the async method of the same name. `to` names the field that holds
 /// the async handle, and its type for the links in the generated documentation.
 macro_rules! forward {
     (to $field:ident: $target:literal; $(
         $(#[$doc:meta])*
-        fn $name:ident(self: $receiver:ty $(, $arg:ident: $arg_type:ty)*) -> $result:ty;
+        fn $name:ident $([$($generics:tt)*])? (self: $receiver:ty $(, $arg:ident: $arg_type:ty)*) -> $result:ty;
     )*) => {$(
         #[doc = concat!(" Blocking version of [`", $target, "::", stringify!($name), "`].")]
         ///
@@ -15,19 +34,24 @@ macro_rules! forward {
         /// The same as for the async method.
         ///
         $(#[$doc])*
-        pub fn $name(self: $receiver $(, $arg: $arg_type)*) -> $result {
+        pub fn $name $(<$($generics)*>)? (self: $receiver $(, $arg: $arg_type)*) -> $result {
             self.runtime.block_on(self.$field.$name($($arg),*))
         }
     )*};
 }
 
+// Rustdoc lists the methods of `Client` in the order of these declarations; see the crate root.
+mod transaction;
+
+mod snapshot;
+mod values;
+
 mod eventual;
+mod feeds;
 mod indexes;
 mod leases;
-mod snapshot;
+mod pages;
 mod sql;
-mod transaction;
-mod values;
 
 use std::thread;
 use std::time::Duration;
@@ -40,6 +64,8 @@ use kv_types::op::{Expect, Found};
 use kv_types::status::Status;
 use kv_types::txn::{OutcomeId, TxnOutcome};
 use kv_types::wire::{AdminReply, AdminRequest, Levels, MapView, Priority};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
 use tokio::runtime::{Builder, Handle};
 
 use crate::access::{AccessChange, AccessView, Options};
@@ -49,15 +75,17 @@ use crate::driver::CasResult;
 use crate::error::{ClientError, ConnectError};
 use crate::values::Blocking;
 
+pub use feeds::Watch;
+pub use leases::{Lease, Lock};
+pub use pages::Items;
 pub use snapshot::{Hold, Keys, Scan, Snapshot};
 pub use sql::{Rows, Session};
 pub use transaction::{Transaction, TransactionScan};
 
-/// A handle to a cluster whose connections live on a thread of their own. Clones share the thread,
-/// which ends with the last clone.
+/// A blocking client of a cluster. Clones are cheap, and share their connections and one background thread.
 ///
-/// Its methods panic when called from async code, where they would block the runtime: use
-/// [`crate::Client`] there.
+/// # Panics
+/// Its methods panic if you call them from async code, where they would block the runtime. Use [`crate::Client`] there.
 #[derive(Clone, Debug)]
 pub struct Client {
     client: crate::Client,
@@ -65,17 +93,17 @@ pub struct Client {
     runtime: Handle,
 }
 
+/// # Connecting, reading and writing
 impl Client {
-    /// A client of the cluster that can be found at `endpoints`. Nothing is sent before the first
-    /// call.
+    /// Creates a client for the cluster at `endpoints`, like [`crate::Client::connect`], and starts its background thread.
     ///
     /// # Errors
-    /// [`ConnectError`] without endpoints, randomness or a thread.
+    /// Fails if the list is empty, or the thread cannot be started.
     pub fn connect(endpoints: Vec<String>) -> Result<Self, ConnectError> {
         Self::connect_with(endpoints, Options::default())
     }
 
-    /// Like [`crate::Client::connect_with`].
+    /// Blocking version of [`crate::Client::connect_with`].
     ///
     /// # Errors
     /// As [`Client::connect`].
@@ -92,31 +120,31 @@ impl Client {
         Ok(Self { client, runtime })
     }
 
-    /// The same client with another time limit per call.
+    /// Sets the timeout of each call; see [`crate::Client::with_deadline`].
     #[must_use]
     pub fn with_deadline(&self, deadline: Duration) -> Self {
         Self { client: self.client.with_deadline(deadline), runtime: self.runtime.clone() }
     }
 
-    /// Like [`crate::Client::with_priority`].
+    /// Blocking version of [`crate::Client::with_priority`].
     #[must_use]
     pub fn with_priority(&self, priority: Priority) -> Self {
         Self { client: self.client.with_priority(priority), runtime: self.runtime.clone() }
     }
 
-    /// Like [`crate::Client::with_trace_id`].
+    /// Blocking version of [`crate::Client::with_trace_id`].
     #[must_use]
     pub fn with_trace_id(&self, id: u128) -> Self {
         Self { client: self.client.with_trace_id(id), runtime: self.runtime.clone() }
     }
 
-    /// Like [`crate::Client::with_trace_parent`].
+    /// Blocking version of [`crate::Client::with_trace_parent`].
     #[must_use]
     pub fn with_trace_parent(&self, parent: TraceParent) -> Self {
         Self { client: self.client.with_trace_parent(parent), runtime: self.runtime.clone() }
     }
 
-    /// Like [`crate::Client::on_behalf_of`].
+    /// Blocking version of [`crate::Client::on_behalf_of`].
     #[must_use]
     pub fn on_behalf_of(&self, user: &str) -> Self {
         Self { client: self.client.on_behalf_of(user), runtime: self.runtime.clone() }
@@ -124,16 +152,21 @@ impl Client {
 
     forward! {
         to client: "crate::Client";
-        fn access(self: &Self) -> Result<AccessView, ClientError>;
-        fn change_access(self: &Self, change: AccessChange) -> Result<Vec<NodeId>, ClientError>;
         fn get(self: &Self, key: impl Into<Bytes>) -> Result<Option<Found>, ClientError>;
-        fn session_token(self: &Self) -> Result<Timestamp, ClientError>;
-        fn join_session(self: &Self, token: Timestamp) -> Result<(), ClientError>;
         fn put(self: &Self, key: impl Into<Bytes>, value: impl Into<Bytes>)
             -> Result<Timestamp, ClientError>;
         fn delete(self: &Self, key: impl Into<Bytes>) -> Result<bool, ClientError>;
         fn cas(self: &Self, key: impl Into<Bytes>, expect: Expect, value: impl Into<Bytes>)
             -> Result<CasResult, ClientError>;
+        fn get_json[T: DeserializeOwned](self: &Self, key: impl Into<Bytes>) -> Result<Option<T>, ClientError>;
+        fn put_json[T: Serialize + ?Sized](self: &Self, key: impl Into<Bytes>, value: &T)
+            -> Result<Timestamp, ClientError>;
+        fn get_with(self: &Self, key: impl Into<Bytes>, consistency: Consistency)
+            -> Result<Option<Found>, ClientError>;
+        fn session_token(self: &Self) -> Result<Timestamp, ClientError>;
+        fn join_session(self: &Self, token: Timestamp) -> Result<(), ClientError>;
+        fn write_batch(self: &Self, batch: WriteBatch) -> Result<Option<Timestamp>, ClientError>;
+        fn outcome(self: &Self, id: &OutcomeId) -> Result<TxnOutcome, ClientError>;
         fn txn(self: &Self, compares: Vec<Compare>, then: Vec<Op>, otherwise: Vec<Op>)
             -> Result<TxnResult, ClientError>;
         fn keyspaces(self: &Self) -> Result<Keyspaces, ClientError>;
@@ -151,67 +184,14 @@ impl Client {
         fn report(self: &Self, address: &str) -> Result<(Status, Box<Report>), ClientError>;
         fn levels(self: &Self) -> Result<Levels, ClientError>;
         fn join(self: &Self, address: &str, seeds: Vec<String>) -> Result<NodeId, ClientError>;
-
-        /// # Examples
-        /// ```no_run
-        /// use std::time::Duration;
-        ///
-        /// use kv_client::blocking::Client;
-        /// use kv_client::{ClientError, Consistency};
-        ///
-        /// fn read(client: &Client) -> Result<(), ClientError> {
-        ///     client.put("profile/7", "new")?;
-        ///     // Finds what this client has just written.
-        ///     let own = client.get_with("profile/7", Consistency::Sequential)?;
-        ///     assert!(own.is_some());
-        ///     // May be five seconds behind.
-        ///     let max_age = Duration::from_secs(5);
-        ///     let _ = client.get_with("front-page", Consistency::Stale { max_age })?;
-        ///     Ok(())
-        /// }
-        /// ```
-        fn get_with(self: &Self, key: impl Into<Bytes>, consistency: Consistency)
-            -> Result<Option<Found>, ClientError>;
-
-        /// # Examples
-        /// ```no_run
-        /// use kv_client::blocking::Client;
-        /// use kv_client::{ClientError, WriteBatch};
-        ///
-        /// fn book(client: &Client) -> Result<(), ClientError> {
-        ///     let mut batch = WriteBatch::new();
-        ///     batch.put("order/7", "tea").put("orders/last", "7").delete("draft/7");
-        ///     client.write_batch(batch)?;
-        ///     Ok(())
-        /// }
-        /// ```
-        fn write_batch(self: &Self, batch: WriteBatch) -> Result<Option<Timestamp>, ClientError>;
-
-        /// # Examples
-        /// ```no_run
-        /// use kv_client::blocking::Client;
-        /// use kv_client::{ClientError, TxnOutcome, WriteBatch};
-        ///
-        /// fn write(client: &Client, batch: WriteBatch) -> Result<bool, ClientError> {
-        ///     let error = match client.write_batch(batch) {
-        ///         Ok(_) => return Ok(true),
-        ///         Err(error) => error,
-        ///     };
-        ///     let Some(id) = error.outcome_id() else { return Err(error) };
-        ///     match client.outcome(&id)? {
-        ///         TxnOutcome::Committed { commit_ts } => println!("committed at {commit_ts}"),
-        ///         TxnOutcome::Aborted => return Ok(false),
-        ///     }
-        ///     Ok(true)
-        /// }
-        /// ```
-        fn outcome(self: &Self, id: &OutcomeId) -> Result<TxnOutcome, ClientError>;
+        fn access(self: &Self) -> Result<AccessView, ClientError>;
+        fn change_access(self: &Self, change: AccessChange) -> Result<Vec<NodeId>, ClientError>;
     }
 
-    /// Like [`crate::Client::keyspace`].
+    /// Blocking version of [`crate::Client::keyspace`].
     ///
     /// # Errors
-    /// [`ClientError`]; see there.
+    /// The same as for the async method.
     pub fn keyspace(&self, name: &str) -> Result<Self, ClientError> {
         let client = self.runtime.block_on(self.client.keyspace(name))?;
         Ok(Self { client, runtime: self.runtime.clone() })
@@ -238,4 +218,10 @@ impl Client {
     pub(crate) fn runner(&self) -> Blocking<'static> {
         Blocking(self.client.runner(), self.runtime.clone())
     }
+}
+
+/// Blocks on `work`, and drops it if it has not finished after `timeout`.
+fn within<T>(runtime: &Handle, timeout: Duration, work: impl Future<Output = T>) -> Option<T> {
+    // The timer must be created inside the runtime.
+    runtime.block_on(async { tokio::time::timeout(timeout, work).await.ok() })
 }

@@ -1,4 +1,7 @@
-//! The async handle.
+//! The async client: connecting, single keys, and the settings of a handle.
+//!
+//! All decisions, such as which node to ask and when to retry, are made by [`kv_router::Router`], the code that the
+//! simulator tests. A background task drives it, and a [`Client`] is a handle to that task.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -7,12 +10,10 @@ use bytes::Bytes;
 use kv_router::{Call, TxnHandle, TxnOp, parse_endpoints};
 use kv_task::answer;
 use kv_types::access::Caller;
-use kv_types::id::{Address, KeyspaceId, NodeId, Timestamp};
+use kv_types::id::{Address, KeyspaceId, Timestamp};
 use kv_types::observe::TraceParent;
 use kv_types::op::{Expect, Found, Key, Value, WriteOp};
-use kv_types::status::Status;
-use kv_types::txn::{OutcomeId, TxnOutcome};
-use kv_types::wire::{AdminReply, AdminRequest, Context, Levels, MapView, Priority};
+use kv_types::wire::{Context, Priority};
 use tokio::sync::{OnceCell, Semaphore, mpsc, oneshot};
 
 use crate::access::Options;
@@ -21,19 +22,20 @@ use crate::error::{ClientError, ConnectError};
 use crate::leases::guard::Guard;
 use crate::runtime;
 
-/// Time limit of a call, unless [`Client::with_deadline`] sets another one: several elections.
+/// The default timeout of a call, which is long enough for several leader elections.
 pub const DEADLINE_DEFAULT: Duration = Duration::from_secs(10);
 /// The questions of watches that nodes hold at a time: half of the requests that a connection may have open, so other
 /// calls never wait for them. Further watches take turns.
 const HOLDS_MAX: usize = 512;
 
-/// A handle to a cluster. Clones share connections, map and session; the background task ends with
-/// the last clone.
+/// An async client of a cluster. The [crate documentation](crate) shows how to use it.
 ///
-/// A client stays with the first cluster that it reaches, and skips nodes of any other. To use a
-/// cluster that has replaced it at the same addresses, connect a new client.
+/// Clones are cheap, and share their connections. The background task ends when you drop the last clone.
 ///
-/// A call whose future is dropped goes on in the background: a write may still take effect.
+/// A client stays with the first cluster that it reaches, and ignores nodes of any other. To use a cluster that has
+/// replaced it at the same addresses, connect a new client.
+///
+/// Dropping the future of a call does not cancel the call, so a write may still take effect.
 #[derive(Clone, Debug)]
 pub struct Client {
     requests: mpsc::Sender<Request>,
@@ -64,29 +66,30 @@ pub(crate) struct Shared {
     pub(crate) leases: OnceCell<(KeyspaceId, u32)>,
 }
 
+/// # Connecting, reading and writing
 impl Client {
-    /// A client of the cluster that can be found at `endpoints`, with its task on the current
-    /// runtime. Nothing is sent before the first call, so this succeeds without a cluster.
+    /// Creates a client for the cluster at `endpoints`, and spawns its background task on the current runtime.
     ///
-    /// Endpoints are `HOST:PORT`, or lists of them in the notation of [`parse_endpoints`]. An
-    /// endpoint that cannot be an address is no error here, but no call can reach a node there.
+    /// Each endpoint is a `HOST:PORT`, or a comma-separated list of them (see [`parse_endpoints`]). The client connects on
+    /// the first call, so a wrong or unreachable address is reported there. To check it at startup, call [`Client::map`].
     ///
     /// # Errors
-    /// [`ConnectError`] without endpoints or randomness.
+    /// [`ConnectError::NoEndpoints`] if the list is empty.
     ///
     /// # Panics
-    /// Outside of a tokio runtime.
+    /// If called outside of a tokio runtime.
+    #[doc(alias = "new", alias = "open")]
     pub fn connect(endpoints: Vec<String>) -> Result<Self, ConnectError> {
         Self::connect_with(endpoints, Options::default())
     }
 
-    /// The same with TLS, or with a login.
+    /// Like [`Client::connect`], with TLS or credentials; see [`access`](crate::access) for an example.
     ///
     /// # Errors
-    /// As [`Client::connect`]. A wrong login shows at the first call.
+    /// Those of [`Client::connect`]. Wrong credentials are reported by the first call.
     ///
     /// # Panics
-    /// Outside of a tokio runtime.
+    /// If called outside of a tokio runtime.
     pub fn connect_with(endpoints: Vec<String>, options: Options) -> Result<Self, ConnectError> {
         runtime::refuse_simulation();
         let (client, driver) = Self::unstarted(endpoints, options)?;
@@ -119,26 +122,95 @@ impl Client {
         ))
     }
 
-    /// The same client with another time limit per call.
+    /// Reads the value and version of a key. Returns `None` if the key does not exist. The read is linearizable.
+    ///
+    /// # Errors
+    /// [`ErrorKind::WrongType`](crate::ErrorKind::WrongType) if the key holds a [collection](crate::values).
+    /// Also fails if the cluster is unavailable or the read is not permitted.
+    pub async fn get(&self, key: impl Into<Bytes>) -> Result<Option<Found>, ClientError> {
+        self.call(Call::Get { key: Key::new(key) }).await.map(answer::found)
+    }
+
+    /// Writes a value to a key, replacing any value and TTL that it had. Returns the new version.
+    ///
+    /// The write is durable on a majority of replicas when this returns.
+    /// To set a TTL, use [`set_expiring`](crate::values::Text::set_expiring).
+    ///
+    /// # Errors
+    /// Nothing was changed unless [`ClientError::is_outcome_unknown`].
+    #[doc(alias = "SET", alias = "insert")]
+    pub async fn put(
+        &self,
+        key: impl Into<Bytes>,
+        value: impl Into<Bytes>,
+    ) -> Result<Timestamp, ClientError> {
+        let op = WriteOp::Put { key: Key::new(key), value: Value::string(value) };
+        self.call(Call::Write(op)).await.map(answer::put)
+    }
+
+    /// Deletes a key of any type. Returns whether it existed.
+    ///
+    /// # Errors
+    /// Nothing was changed unless [`ClientError::is_outcome_unknown`].
+    #[doc(alias = "DEL", alias = "remove")]
+    pub async fn delete(&self, key: impl Into<Bytes>) -> Result<bool, ClientError> {
+        self.call(Call::Write(WriteOp::Delete { key: Key::new(key) })).await.map(answer::deleted)
+    }
+
+    /// Compare-and-swap: writes a value only if the key has the expected value or version, or is absent.
+    ///
+    /// A mismatch is not an error, so check [`CasResult::applied`].
+    ///
+    /// ```no_run
+    /// use kv_client::Expect;
+    ///
+    /// # async fn example(client: kv_client::Client) -> Result<(), kv_client::ClientError> {
+    /// let result = client.cas("username/ann", Expect::Absent, "user/7").await?;
+    /// if !result.applied {
+    ///     println!("that name is taken");
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    /// Nothing was changed unless [`ClientError::is_outcome_unknown`].
+    #[doc(alias = "compare_and_swap", alias = "SETNX")]
+    pub async fn cas(
+        &self,
+        key: impl Into<Bytes>,
+        expect: Expect,
+        value: impl Into<Bytes>,
+    ) -> Result<CasResult, ClientError> {
+        let op = WriteOp::Cas { key: Key::new(key), expect, value: Value::string(value) };
+        self.call(Call::Write(op)).await.map(driver::cas)
+    }
+}
+
+/// # Timeouts, priority and tracing
+///
+/// These methods return a handle with one setting changed. It shares the connections of the original.
+impl Client {
+    /// Sets the timeout of each call, including its retries. The default is [`DEADLINE_DEFAULT`].
+    #[doc(alias = "timeout", alias = "with_timeout")]
     #[must_use]
     pub fn with_deadline(&self, deadline: Duration) -> Self {
         Self { deadline, ..self.clone() }
     }
 
-    /// The same client with another rank of its calls at busy nodes.
+    /// Sets the priority that calls have at an overloaded node.
     #[must_use]
     pub fn with_priority(&self, priority: Priority) -> Self {
         self.with_context(|context| context.priority = priority)
     }
 
-    /// The same client with an id under which nodes log its requests, at the level `debug`.
+    /// Sets an ID that nodes include when they log these requests, at the `debug` level.
     #[must_use]
     pub fn with_trace_id(&self, id: u128) -> Self {
         self.with_context(|context| context.trace_id = Some(id))
     }
 
-    /// The same client within a span of the caller. Nodes with `--otlp` record their work below it, if
-    /// it is sampled.
+    /// Makes calls part of an OpenTelemetry trace. If it is sampled, nodes with `--otlp` export child spans of `parent`.
     #[must_use]
     pub fn with_trace_parent(&self, parent: TraceParent) -> Self {
         self.with_context(|context| {
@@ -147,15 +219,16 @@ impl Client {
         })
     }
 
-    /// The same client with the name of a user, up to 256 bytes, under which nodes log its requests.
-    /// The name gives no rights.
+    /// Sets the name of an end user, up to 256 bytes, that nodes log with these requests. It grants no permissions.
     #[must_use]
     pub fn on_behalf_of(&self, user: &str) -> Self {
         self.with_context(|context| context.user = Some(user.to_owned()))
     }
 
-    /// A handle for a server that calls on behalf of others. Its calls end as at their deadline if they wait for a
-    /// leader after `time`, or once `has_left` returns true: whoever has given up may send the request again.
+    /// For proxies: stops waiting for a shard's leader after `time`, or once `has_left` returns true.
+    ///
+    /// The call then ends as if it had timed out. Use `has_left` to report that your own client has disconnected, because
+    /// it may send its request again elsewhere.
     #[must_use]
     pub fn with_leader_wait(
         &self,
@@ -208,109 +281,6 @@ impl Client {
     /// The time limit per call.
     pub(crate) fn deadline(&self) -> Duration {
         self.deadline
-    }
-
-    /// The value of `key`, with its version; none if the key does not exist. Linearizable.
-    ///
-    /// # Errors
-    /// [`ClientError`]. *Nothing was changed.*
-    pub async fn get(&self, key: impl Into<Bytes>) -> Result<Option<Found>, ClientError> {
-        self.call(Call::Get { key: Key::new(key) }).await.map(answer::found)
-    }
-
-    /// Sets `key` to `value`, exactly once, and returns the new version.
-    ///
-    /// # Errors
-    /// [`ClientError`]; see [`ClientError::is_outcome_unknown`].
-    pub async fn put(
-        &self,
-        key: impl Into<Bytes>,
-        value: impl Into<Bytes>,
-    ) -> Result<Timestamp, ClientError> {
-        let op = WriteOp::Put { key: Key::new(key), value: Value::string(value) };
-        self.call(Call::Write(op)).await.map(answer::put)
-    }
-
-    /// Removes `key`, exactly once, and returns true if the key existed.
-    ///
-    /// # Errors
-    /// [`ClientError`]; see [`ClientError::is_outcome_unknown`].
-    pub async fn delete(&self, key: impl Into<Bytes>) -> Result<bool, ClientError> {
-        self.call(Call::Write(WriteOp::Delete { key: Key::new(key) })).await.map(answer::deleted)
-    }
-
-    /// Sets `key` to `value` if `expect` holds, decided exactly once.
-    ///
-    /// # Errors
-    /// [`ClientError`]; see [`ClientError::is_outcome_unknown`]. An expectation that does not hold
-    /// is no error.
-    pub async fn cas(
-        &self,
-        key: impl Into<Bytes>,
-        expect: Expect,
-        value: impl Into<Bytes>,
-    ) -> Result<CasResult, ClientError> {
-        let op = WriteOp::Cas { key: Key::new(key), expect, value: Value::string(value) };
-        self.call(Call::Write(op)).await.map(driver::cas)
-    }
-
-    /// The end of a transaction or batch with an unknown outcome ([`ClientError::outcome_id`]). Any
-    /// client may ask, from any process. A transaction that is still undecided is aborted by the
-    /// question, so the answer never changes.
-    ///
-    /// # Errors
-    /// [`ClientError`].
-    /// [`CallError::OutcomeForgotten`](kv_router::CallError::OutcomeForgotten) means that the
-    /// cluster no longer remembers the outcome; after any other error, ask again.
-    pub async fn outcome(&self, id: &OutcomeId) -> Result<TxnOutcome, ClientError> {
-        self.call(Call::Outcome { id: *id }).await.map(answer::outcome)
-    }
-
-    /// Status of the node at `address`, as the node itself sees it.
-    ///
-    /// # Errors
-    /// [`ClientError`]. *Nothing was changed.*
-    pub async fn status(&self, address: &str) -> Result<Status, ClientError> {
-        let address = Address(address.to_owned());
-        self.call(Call::Status { address }).await.map(answer::status)
-    }
-
-    /// The cluster map, and the leaders as far as the answering node knows them.
-    ///
-    /// # Errors
-    /// [`ClientError`]. *Nothing was changed.*
-    pub async fn map(&self) -> Result<MapView, ClientError> {
-        self.call(Call::Map).await.map(answer::map)
-    }
-
-    /// Sends an operator's request to the leader of the meta group, to a shard's leader, or to any
-    /// node, depending on the request.
-    ///
-    /// # Errors
-    /// [`ClientError`]; see [`ClientError::is_outcome_unknown`]. Repeating the request does no
-    /// harm.
-    pub async fn admin(&self, request: AdminRequest) -> Result<AdminReply, ClientError> {
-        self.call(Call::Admin(request)).await.map(answer::admin)
-    }
-
-    /// The level of the cluster's stored forms, and what its members know.
-    ///
-    /// # Errors
-    /// [`ClientError`]. *Nothing was changed.* A cluster of the first release refuses the request.
-    pub async fn levels(&self) -> Result<Levels, ClientError> {
-        self.call(Call::Levels).await.map(answer::levels)
-    }
-
-    /// Makes the node at `address`, which waits and belongs to no cluster, join the cluster that
-    /// can be found at `seeds`. Returns when the node is a member, durably.
-    ///
-    /// # Errors
-    /// [`ClientError`]; see [`ClientError::is_outcome_unknown`]. Repeating the request does no
-    /// harm.
-    pub async fn join(&self, address: &str, seeds: Vec<String>) -> Result<NodeId, ClientError> {
-        let seeds = seeds.into_iter().map(Address).collect();
-        let call = Call::Join { address: Address(address.to_owned()), seeds };
-        self.call(call).await.map(answer::joined)
     }
 
     /// Rolls back a transaction that its user has dropped.

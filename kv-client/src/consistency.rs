@@ -14,18 +14,15 @@ use crate::client::Client;
 use crate::driver::{self, Request};
 use crate::error::ClientError;
 
-/// Freshness that a read must have.
+/// The consistency level of a read; see [`Client::get_with`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Consistency {
-    /// The read sees every write of any client that was acknowledged before the read began. The
-    /// leader of the key's shard answers.
+    /// The read sees every write that was acknowledged to any client before it began. The shard's leader serves it.
     #[default]
     Linearizable,
-    /// The read sees at least everything that the client's session has seen: its own writes, and
-    /// the results of its reads at any level. Any replica answers.
+    /// The read sees at least this client's own writes and everything that it has read before. Any replica can serve it.
     Sequential,
-    /// The read sees every write that was acknowledged longer than `max_age` ago. Any replica
-    /// answers.
+    /// Bounded staleness: the read sees every write that was acknowledged more than `max_age` ago. Any replica can serve it.
     Stale {
         /// Maximum age by the clock of the answering node, rounded down to whole milliseconds.
         max_age: Duration,
@@ -37,6 +34,7 @@ pub enum Consistency {
 #[error(
     "expected linearizable, sequential or stale:AGE with an age in ms, s or min, like stale:5s"
 )]
+/// The error of parsing a [`Consistency`].
 pub struct UnknownConsistency;
 
 impl fmt::Display for Consistency {
@@ -90,14 +88,26 @@ fn get_call(key: impl Into<Bytes>, consistency: Consistency) -> Call {
     }
 }
 
+/// # Reading from replicas
 impl Client {
-    /// The value of `key`, with its version, as fresh as `consistency` demands; none if the key
-    /// does not exist, or did not at the moment of the read.
+    /// Like [`Client::get`], with a weaker consistency level that lets a follower serve the read.
     ///
-    /// All clones of a client are one session.
+    /// All clones of a client share one session, which is the scope of [`Consistency::Sequential`].
+    ///
+    /// ```no_run
+    /// use std::time::Duration;
+    ///
+    /// use kv_client::Consistency;
+    ///
+    /// # async fn example(client: kv_client::Client) -> Result<(), kv_client::ClientError> {
+    /// let max_age = Duration::from_secs(5);
+    /// let page = client.get_with("front-page", Consistency::Stale { max_age }).await?;
+    /// # Ok(())
+    /// # }
+    /// ```
     ///
     /// # Errors
-    /// [`ClientError`]. *Nothing was changed.*
+    /// Those of [`Client::get`].
     pub async fn get_with(
         &self,
         key: impl Into<Bytes>,
@@ -106,15 +116,11 @@ impl Client {
         self.call(get_call(key, consistency)).await.map(driver::found_at_any)
     }
 
-    /// A token for everything that the session of this client has seen so far. Another client,
-    /// anywhere, that joins with the token ([`Client::join_session`]) sees all of that in its
-    /// sequential reads.
-    ///
-    /// The session may have seen something without learning its timestamp, for example that a key
-    /// does not exist. Then the cluster is asked for a timestamp.
+    /// Returns a token for everything that this client has written or read so far.
+    /// Pass it to [`Client::join_session`] in another process to read your writes there.
     ///
     /// # Errors
-    /// [`ClientError`]. *Nothing was changed.*
+    /// Fails if the client needs a timestamp from the cluster, as after reading an absent key, and cannot get one.
     pub async fn session_token(&self) -> Result<Timestamp, ClientError> {
         match self.ask(|reply| Request::Token { reply }).await? {
             Some(token) => Ok(token),
@@ -122,12 +128,12 @@ impl Client {
         }
     }
 
-    /// From here on, sequential reads of this client and its clones see everything that the session
-    /// with this token has seen. With a token that the store never reached, every later sequential
-    /// read fails with `FutureTimestamp`.
+    /// Makes later sequential reads of this client and its clones see everything that a [token](Client::session_token) covers.
+    ///
+    /// If the cluster never issued the token, those reads fail with [`FutureTimestamp`](crate::Refusal::FutureTimestamp).
     ///
     /// # Errors
-    /// [`ClientError::Closed`] if the client's task has ended.
+    /// Only [`ClientError::Closed`].
     pub async fn join_session(&self, token: Timestamp) -> Result<(), ClientError> {
         self.ask(|reply| Request::Join { token, reply }).await
     }

@@ -11,30 +11,41 @@ use kv_types::txn::OutcomeId;
 use kv_types::values::{ErrorKind, ValueError};
 use kv_types::wire::{FrameError, HelloRefusal, Refusal};
 
-/// A client could not be set up.
+/// The client could not be created. Network errors are reported by the first call instead.
 #[derive(Debug, thiserror::Error)]
 pub enum ConnectError {
-    /// There is no address to start from. *Nothing was changed.*
+    /// The list of endpoints is empty.
     #[error("no endpoints given; specify at least one HOST:PORT")]
     NoEndpoints,
-    /// The operating system gave no randomness. *Nothing was changed.*
-    #[error("could not read random bytes from /dev/urandom")]
+    /// The operating system's random number generator failed.
+    #[error("the operating system provided no random bytes")]
     Randomness(#[source] io::Error),
-    /// The thread of a blocking client could not be started. *Nothing was changed.*
+    /// The background thread of a blocking client could not be started.
     #[error("the client's thread could not be started")]
     Thread(#[source] io::Error),
 }
 
-/// A call failed.
+/// The error of a call. Classify it with these methods rather than by its variants or its text:
+///
+/// | Method | Meaning | What to do |
+/// |---|---|---|
+/// | [`is_outcome_unknown`](Self::is_outcome_unknown) | The write may have taken effect. | Retry only if it is idempotent, or look up the [outcome](crate::Client::outcome) of a transaction. |
+/// | [`is_retryable`](Self::is_retryable) | A timeout, an abort or a rate limit. | Retry, not before [`retry_after`](Self::retry_after). |
+/// | [`is_aborted`](Self::is_aborted) | The transaction was aborted. | Run it again from the start. |
+/// | [`is_denied`](Self::is_denied) | Authentication failed, or a permission is missing. | Fix the credentials or roles. |
+/// | [`is_snapshot_too_old`](Self::is_snapshot_too_old) | The snapshot is past the retention period. | Take a new one. |
+/// | [`kind`](Self::kind) | The request does not fit the data or the schema. | Match on the [`ErrorKind`]. |
+///
+/// Nothing was changed in any case but the first.
 #[derive(Debug, thiserror::Error)]
 pub enum ClientError {
-    /// The call ran and failed. *See [`CallError`] for the changes that it may have made.*
+    /// The call was rejected or timed out.
     #[error("{call}{}", Failures(connections))]
     Call {
-        /// Reason from the routing core.
+        /// The reason.
         #[source]
         call: CallError,
-        /// The last failure of each node that could not be reached; explains missing answers.
+        /// The last connection error of each unreachable node, which often explains a timeout.
         connections: Vec<ConnectionFailure>,
     },
     /// The client's task ended first: its runtime was shut down. *The outcome of a write is
@@ -42,6 +53,7 @@ pub enum ClientError {
     #[error(
         "the client was shut down before the call ended; whether a write took effect is unknown"
     )]
+    /// The client's runtime was shut down before the call ended. The outcome of a write is unknown.
     Closed,
 }
 
@@ -61,7 +73,8 @@ impl ClientError {
         matches!(self, Self::Call { call: CallError::Refused(Refusal::InvalidStep { .. }), .. })
     }
 
-    /// The reason, if an operation does not fit its value or keyspace. *Nothing was changed.*
+    /// Returns the reason if the request does not fit the data or the schema, such as a wrong type, a duplicate in a unique
+    /// index or an expired lease. Returns `None` for all other errors, such as timeouts and aborts.
     pub fn kind(&self) -> Option<ErrorKind> {
         let Self::Call { call: CallError::Refused(Refusal::Other { code, .. }), .. } = self else {
             return None;
@@ -69,8 +82,7 @@ impl ClientError {
         ErrorKind::from_code(*code)
     }
 
-    /// Returns true if a write may have taken effect, or may still do so later. If false, nothing
-    /// was changed.
+    /// Returns whether a write may have taken effect, or may still do so. If not, nothing was changed.
     pub fn is_outcome_unknown(&self) -> bool {
         match self {
             Self::Call {
@@ -96,8 +108,8 @@ impl ClientError {
 }
 
 impl ClientError {
-    /// The id by which [`Client::outcome`](crate::Client::outcome) can tell the end of a
-    /// transaction or batch, if the outcome is unknown.
+    /// If the outcome of a transaction or batch is unknown, returns the ID to pass to
+    /// [`Client::outcome`](crate::Client::outcome).
     pub fn outcome_id(&self) -> Option<OutcomeId> {
         match self {
             Self::Call { call: CallError::UnknownOutcome { id, .. }, .. } => *id,
@@ -105,12 +117,12 @@ impl ClientError {
         }
     }
 
-    /// Returns true if the caller lacks a right or a login. *Nothing was changed.*
+    /// Returns whether authentication failed or a permission is missing.
     pub fn is_denied(&self) -> bool {
         matches!(self, Self::Call { call: CallError::Refused(refusal), .. } if refusal.is_denial())
     }
 
-    /// The time after which to try again, if the user is beyond one of its limits. *Nothing was changed.*
+    /// If the user has exceeded a rate limit, returns how long to wait before retrying.
     pub fn retry_after(&self) -> Option<Duration> {
         let Self::Call {
             call: CallError::Refused(refusal) | CallError::Unavailable { last: Some(refusal) },
@@ -122,14 +134,12 @@ impl ClientError {
         refusal.retry_after()
     }
 
-    /// Returns true if a transaction was aborted: nothing of it took effect, and it can safely run
-    /// again from its beginning.
+    /// Returns whether a transaction was aborted. None of it took effect, so you can run it again from the start.
     pub fn is_aborted(&self) -> bool {
         matches!(self, Self::Call { call: CallError::Aborted(_), .. })
     }
 
-    /// Returns true if a read-only transaction looks back further than old values are kept. The
-    /// same read fails again; a new transaction can succeed.
+    /// Returns whether a snapshot is older than the retention period. A retry needs a new snapshot.
     pub fn is_snapshot_too_old(&self) -> bool {
         let Self::Call { call: CallError::Refused(refusal), .. } = self else {
             return false;
@@ -137,8 +147,7 @@ impl ClientError {
         matches!(refusal, Refusal::SnapshotTooOld { .. })
     }
 
-    /// Returns true if nothing was changed, and the same call, or the whole transaction, may
-    /// succeed when repeated.
+    /// Returns whether nothing was changed and a retry of the call, or of the whole transaction, may succeed.
     pub fn is_retryable(&self) -> bool {
         match self {
             Self::Call { call: CallError::Unavailable { .. } | CallError::Aborted(_), .. } => true,
@@ -179,8 +188,7 @@ impl fmt::Display for Failures<'_> {
     }
 }
 
-/// Reason of a failed connection. Its requests may or may not have arrived; the router sends them
-/// again under the same ids.
+/// The reason why a connection failed. The client reconnects and resends its requests by itself.
 #[derive(Debug, thiserror::Error)]
 pub enum ConnectionError {
     /// The socket or TLS failed, or the node is not in the client's cluster. In the last case the
@@ -190,13 +198,13 @@ pub enum ConnectionError {
     /// The other side did not answer in time.
     #[error("timed out")]
     Timeout,
-    /// The node refused the connection.
+    /// The node rejected the handshake.
     #[error("handshake rejected: {0}")]
     Refused(#[source] HelloRefusal),
     /// The received bytes are not a frame.
     #[error("{0}")]
     Frame(#[from] FrameError),
-    /// A valid frame that has no place on a client connection.
+    /// The peer sent a frame that a node would never send to a client.
     #[error("unexpected frame: the peer is not a kv node")]
     Unexpected,
     /// The other side closed the connection.

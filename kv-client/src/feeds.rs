@@ -1,4 +1,62 @@
-//! Feeds: the changes of a keyspace, in the order of their commits. The guide has examples.
+//! Watch keys for changes, for example to refresh a cache or for change data capture (CDC).
+//!
+//! A watch reads the change feed of a keyspace. Turn that on once, with `kv feed on` or [`Client::set_feed`].
+//! The watch delivers each commit once, as a unit, in version order across all shards.
+//!
+//! # Follow a prefix
+//!
+//! [`Start::Snapshot`] delivers the existing keys first, and then every later change without a gap:
+//!
+//! ```no_run
+//! use futures_util::TryStreamExt;
+//! use kv_client::feeds::{Event, Start, Subject};
+//!
+//! # async fn example(client: kv_client::Client) -> Result<(), kv_client::ClientError> {
+//! let watch = client.watch(Subject::prefix("config/"), Start::Snapshot).await?;
+//! let mut events = watch.into_stream();
+//! while let Some(event) = events.try_next().await? {
+//!     match event {
+//!         Event::Snapshot(keys) => println!("{} existing keys", keys.len()),
+//!         Event::Commit(commit, _cursor) => {
+//!             for change in commit.changes {
+//!                 println!("{} {:?}: {:?}", change.effect(), change.key, change.value);
+//!             }
+//!         }
+//!         Event::Progress(_cursor) => {}
+//!     }
+//! }
+//! # Ok(())
+//! # }
+//! ```
+//!
+//! # Resume after a restart
+//!
+//! Save the cursor of each event after you have processed it, including those of [`Event::Progress`], which keep it
+//! fresh while nothing changes. If the feed no longer reaches back to a cursor, the watch fails with
+//! [`ErrorKind::CursorTooOld`](crate::ErrorKind::CursorTooOld); start again from a snapshot.
+//!
+//! ```no_run
+//! use kv_client::feeds::{Event, Start, Subject};
+//!
+//! # async fn example(client: kv_client::Client) -> Result<(), Box<dyn std::error::Error>> {
+//! let start = match client.get("cursor/orders").await? {
+//!     Some(saved) => Start::Resume(saved.value.as_str().ok_or("not a cursor")?.parse()?),
+//!     None => Start::Now,
+//! };
+//! let mut watch = client.watch(Subject::prefix("order/"), start).await?;
+//! loop {
+//!     let cursor = match watch.next().await? {
+//!         Event::Commit(commit, cursor) => {
+//!             println!("{} orders changed", commit.changes.len());
+//!             cursor
+//!         }
+//!         Event::Progress(cursor) => cursor,
+//!         Event::Snapshot(_) => continue,
+//!     };
+//!     client.put("cursor/orders", watch.scoped(cursor).to_string()).await?;
+//! }
+//! # }
+//! ```
 
 use futures_util::{Stream, stream};
 use kv_task::StoreError as _;
@@ -13,32 +71,38 @@ use crate::{Client, ClientError};
 /// The pause after an error before a stream goes on.
 const PAUSE: std::time::Duration = std::time::Duration::from_millis(100);
 
-/// A reader of a feed. It asks the nodes only while it is being read, so a slow one harms nobody.
+/// A subscription to the changes of some keys. Created by [`Client::watch`].
+///
+/// It fetches events only while you read it, so a slow consumer costs the nodes no memory.
 #[derive(Debug)]
 pub struct Watch(kv_watch::Watch<Client>);
 
+/// # Change feeds
 impl Client {
-    /// Turns the feed of this client's keyspace on, changes it, or with none turns it off. Returns like
-    /// [`Client::create_keyspace`].
+    /// Turns on or reconfigures the change feed of this client's keyspace, or turns it off with `None`.
+    ///
+    /// Returns whether all shards applied the change before the timeout. The others apply it as soon as they can.
     ///
     /// # Errors
-    /// [`ClientError`]. The call can be repeated.
+    /// Nothing was changed unless [`ClientError::is_outcome_unknown`]. It is always safe to retry.
     pub async fn set_feed(&self, feed: Option<Feed>) -> Result<bool, ClientError> {
         kv_watch::set_feed(self, self.keyspace, feed).await
     }
 
-    /// The feed of this client's keyspace.
+    /// Returns the settings of this keyspace's change feed, or `None` if it is off.
     ///
     /// # Errors
-    /// [`ClientError`]. *Nothing was changed.*
+    /// Fails if the cluster is unavailable or the read is not permitted.
     pub async fn feed(&self) -> Result<Option<Feed>, ClientError> {
         Ok(self.schema().await?.schema.feed(self.keyspace))
     }
 
-    /// Begins to follow keys of this client's keyspace.
+    /// Starts to watch a key or prefix; see [`feeds`](crate::feeds) for examples.
     ///
     /// # Errors
-    /// [`ClientError`], also if the keyspace has no feed or the cursor does not fit. *Nothing was changed.*
+    /// [`ErrorKind::NoFeed`](crate::ErrorKind::NoFeed) if the keyspace's change feed is off.
+    /// Also fails if a cursor is too old or belongs to another watch.
+    #[doc(alias = "subscribe")]
     pub async fn watch(&self, subject: Subject, start: Start) -> Result<Watch, ClientError> {
         kv_watch::Watch::begin(self.clone(), self.keyspace, subject, start).await.map(Watch)
     }
@@ -61,10 +125,11 @@ impl Watch {
         self.0.take_deferred(version)
     }
 
-    /// The next event. The future may be dropped, which loses nothing.
+    /// Waits for the next event. This is cancel safe: dropping the future loses no event.
     ///
     /// # Errors
-    /// [`ClientError`]. After one that [is retryable](ClientError::is_retryable), a further call goes on without a gap.
+    /// If the error [is retryable](ClientError::is_retryable), as during an outage, call this again to continue without a
+    /// gap. [`Watch::into_stream`] does that for you.
     pub async fn next(&mut self) -> Result<Event, ClientError> {
         self.0.next().await
     }
@@ -74,12 +139,12 @@ impl Watch {
         self.0.scoped(cursor)
     }
 
-    /// Returns whether [`Watch::next`] has a commit without waiting.
+    /// Returns whether [`Watch::next`] can return a commit without waiting.
     pub fn has_ready(&self) -> bool {
         self.0.has_ready()
     }
 
-    /// The same watch without the values of strings.
+    /// Leaves the values of strings out of the events.
     #[must_use]
     pub fn without_values(self) -> Self {
         Self(self.0.without_values())
@@ -92,18 +157,23 @@ impl Watch {
         self
     }
 
-    /// The events as a stream, which sits out every outage, and ends behind any other error.
+    /// Converts the watch into a [`Stream`] of events, which waits through outages and ends after a permanent error.
     pub fn into_stream(self) -> impl Stream<Item = Result<Event, ClientError>> + Send + Unpin {
-        Box::pin(stream::unfold(Some(self), |watch: Option<Self>| async move {
-            let mut watch: Self = watch?;
-            loop {
-                match watch.next().await {
-                    Ok(event) => return Some((Ok(event), Some(watch))),
-                    Err(error) if error.may_pass() => crate::runtime::sleep(PAUSE).await,
-                    Err(error) => return Some((Err(error), None)),
-                }
+        let next = |mut watch: Self| async move {
+            let event = watch.next_through_outages().await?;
+            Ok(Some((event, watch)))
+        };
+        Box::pin(stream::try_unfold(self, next))
+    }
+
+    /// Like [`Watch::next`], but retries until an event or a permanent error arrives.
+    pub(crate) async fn next_through_outages(&mut self) -> Result<Event, ClientError> {
+        loop {
+            match self.next().await {
+                Err(error) if error.may_pass() => crate::runtime::sleep(PAUSE).await,
+                result => return result,
             }
-        }))
+        }
     }
 }
 

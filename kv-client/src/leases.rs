@@ -1,4 +1,57 @@
-//! Leases that own keys, fair locks, elections, and guarded writes. The guide has examples.
+//! Leases, distributed locks and leader election.
+//!
+//! A [`Lease`] has a TTL, and the client renews it in the background. If your process dies, the lease expires, and the
+//! cluster releases its locks and deletes its keys.
+//!
+//! # Take a lock
+//!
+//! A paused process can lose its lock without noticing, and then overwrite the work of the next holder. To prevent that,
+//! write through [`Client::with_guard`], or call [`Transaction::guard`], with the lock's fencing token:
+//!
+//! ```no_run
+//! use std::time::Duration;
+//!
+//! # async fn example(client: kv_client::Client) -> Result<(), kv_client::ClientError> {
+//! let lease = client.lease(Duration::from_secs(10)).await?;
+//! let lock = lease.lock("billing").await?;
+//! let fenced = client.with_guard(client.qualified("billing"), lock.token());
+//! fenced.put("bill/7", "sent").await?;
+//! lock.release().await?;
+//! # Ok(())
+//! # }
+//! ```
+//!
+//! **Locks belong to leases, not to tasks.** Give each task that competes for a lock its own lease.
+//!
+//! # Elect a leader
+//!
+//! An election is a lock whose holder publishes a value. Others read it with [`Client::next_holder`].
+//!
+//! ```no_run
+//! # use std::time::Duration;
+//! # async fn serve() {}
+//! # async fn example(client: kv_client::Client) -> Result<(), kv_client::ClientError> {
+//! let lease = client.lease(Duration::from_secs(10)).await?;
+//! let leadership = lease.campaign("primary", "10.0.0.1:80").await?;
+//! tokio::select! {
+//!     () = leadership.lost() => println!("no longer the leader"),
+//!     () = serve() => leadership.release().await?,
+//! }
+//! # Ok(())
+//! # }
+//! ```
+//!
+//! # Register a service
+//!
+//! ```no_run
+//! # use std::time::Duration;
+//! # async fn example(client: kv_client::Client) -> Result<(), kv_client::ClientError> {
+//! let lease = client.lease(Duration::from_secs(10)).await?;
+//! lease.put_sticky("worker/1", "10.0.0.1:80").await?;
+//! lease.lost().await; // The key exists for as long as you keep the lease.
+//! # Ok(())
+//! # }
+//! ```
 
 pub(crate) mod guard;
 
@@ -26,11 +79,12 @@ const PAUSE: Duration = Duration::from_millis(100);
 /// The interval at which the holder of a lock checks that the lock's keyspace still exists.
 const DROP_CHECK_PAUSE: Duration = Duration::from_millis(500);
 
-/// The single steps of leases and locks, for a program that renews by itself.
+/// The low-level operations on leases and locks, for applications that renew leases themselves.
 pub type Leases = kv_watch::Leases<Client>;
 
-/// A lease that is renewed in the background, as long as a clone or one of its locks exists. Without renewals it ends
-/// after its lifetime.
+/// A lease that is renewed in the background for as long as a clone of it, or one of its locks, exists.
+///
+/// After you drop them all, it expires within its TTL. [`Lease::revoke`] ends it at once.
 #[derive(Clone, Debug)]
 pub struct Lease {
     leases: Leases,
@@ -39,8 +93,12 @@ pub struct Lease {
     kept: watch::Receiver<std::time::Instant>,
 }
 
-/// A lock that is held. If it is dropped, it is released in the background.
+/// A distributed lock that you hold.
+///
+/// Dropping it releases the lock in the background. Call [`Lock::release`] before your process exits, or others have to
+/// wait for the lease to expire.
 #[derive(Debug)]
+#[must_use = "the lock is released when this is dropped"]
 pub struct Lock {
     lease: Lease,
     place: Place,
@@ -48,11 +106,12 @@ pub struct Lock {
     runtime: Option<Spawner>,
 }
 
+/// # Leases and locks
 impl Client {
-    /// The single steps of leases and locks. The first call in a cluster prepares it for them.
+    /// Returns the low-level operations on leases and locks. The first call in a cluster creates the `kv.system` keyspace.
     ///
     /// # Errors
-    /// [`ClientError`], also below level 2. *No key was changed.*
+    /// Fails if the cluster is unavailable, or below format version 2.
     pub async fn leases(&self) -> Result<Leases, ClientError> {
         let open =
             || async { Leases::open(self.clone()).await.map(|it| (it.system, it.shard_count)) };
@@ -60,39 +119,43 @@ impl Client {
         Ok(Leases { store: self.clone(), system, shard_count })
     }
 
-    /// Makes a lease, and renews it three times in each lifetime.
+    /// Creates a lease, and renews it in the background three times per TTL; see [`leases`](crate::leases) for examples.
     ///
     /// # Errors
-    /// [`ClientError`]. A lease that may have been made ends by itself.
-    pub async fn lease(&self, lifetime: Duration) -> Result<Lease, ClientError> {
+    /// Fails if the cluster is unavailable or the TTL is out of range. A lease that may have been created expires by itself.
+    #[doc(alias = "lock", alias = "mutex")]
+    pub async fn lease(&self, ttl: Duration) -> Result<Lease, ClientError> {
         let leases: Leases = self.leases().await?;
         // In this order, so that the conversion between the two clocks errs on the early side.
         let (origin, since): (std::time::Instant, Instant) =
             (std::time::Instant::now(), self.now());
-        let id: LeaseId = leases.grant(self.draw(), lifetime).await?;
-        let ((keeper, kept), own) = (watch::channel(origin + lifetime), leases.clone());
+        let id: LeaseId = leases.grant(self.draw(), ttl).await?;
+        let ((keeper, kept), own) = (watch::channel(origin + ttl), leases.clone());
         Spawner::current().spawn(async move {
             let extend = |sent_at: Instant| {
-                keeper.send_replace(origin + sent_at.saturating_since(since) + lifetime);
+                keeper.send_replace(origin + sent_at.saturating_since(since) + ttl);
             };
-            race(keeper.closed(), own.keep_with(id, lifetime, since, extend)).await;
+            race(keeper.closed(), own.keep_with(id, ttl, since, extend)).await;
         });
         Ok(Lease { leases, id, kept })
     }
 
-    /// Makes a lease that the caller must [renew](kv_watch::Leases::renew).
+    /// Creates a lease that you must [renew](kv_watch::Leases::renew) yourself.
     ///
     /// # Errors
-    /// As [`Client::lease`].
-    pub async fn grant_lease(&self, lifetime: Duration) -> Result<LeaseId, ClientError> {
-        self.leases().await?.grant(self.draw(), lifetime).await
+    /// Those of [`Client::lease`].
+    pub async fn grant_lease(&self, ttl: Duration) -> Result<LeaseId, ClientError> {
+        self.leases().await?.grant(self.draw(), ttl).await
     }
 
-    /// The holder of a lock, which is the leader of that election, as soon as its token differs from `known`. So with
-    /// none the call waits until there is one.
+    /// Waits until the holder of a lock, or leader of an election, has a token other than `known`, and returns it.
+    ///
+    /// Pass `None` to wait for any holder, and then that holder's token to wait for a change. Returns `None` if the lock
+    /// has become free.
     ///
     /// # Errors
-    /// [`ClientError`]. *Nothing was changed.*
+    /// Fails if the cluster is unavailable or the read is not permitted.
+    #[doc(alias = "leader", alias = "observe")]
     pub async fn next_holder(
         &self,
         name: impl Into<Bytes>,
@@ -101,18 +164,19 @@ impl Client {
         self.leases().await?.next_holder(&self.qualified(name), known).await
     }
 
-    /// The holder of a lock and its waiters, in their order.
+    /// Returns the wait queue of a lock: its holder, followed by the waiters in arrival order.
     ///
     /// # Errors
-    /// [`ClientError`]. *Nothing was changed.*
+    /// Fails if the cluster is unavailable or the read is not permitted.
+    #[doc(alias = "queue", alias = "waiters")]
     pub async fn line(&self, name: impl Into<Bytes>) -> Result<Vec<Place>, ClientError> {
         self.leases().await?.line(&self.qualified(name), self.timestamp().await?).await
     }
 
-    /// The held locks and elections of this client's keyspace, ordered by name.
+    /// Lists the held locks and elections of this client's keyspace, ordered by name.
     ///
     /// # Errors
-    /// [`ClientError`], also without read access to `kv.system`. *Nothing was changed.*
+    /// Fails if the cluster is unavailable, or without read permission on the `kv.system` keyspace.
     pub async fn locks(&self) -> Result<Vec<LockSummary>, ClientError> {
         self.leases().await?.locks(self.keyspace).await
     }
@@ -130,34 +194,42 @@ impl Client {
         leases.finish_undrop(catalog.named(keyspace)?.id).await
     }
 
-    /// A key, or the name of a lock, in this client's keyspace.
+    /// Combines a key or lock name with this client's keyspace.
     pub fn qualified(&self, bytes: impl Into<Bytes>) -> Key {
         Key { keyspace: self.keyspace, bytes: bytes.into() }
     }
 }
 
 impl Lease {
-    /// The name by which other programs of the same user can use it.
+    /// Returns the lease's ID, with which other processes of the same user can use it.
     pub fn id(&self) -> LeaseId {
         self.id
     }
 
-    /// Returns when the lease has ended, or when no renewal was answered within its lifetime. This may come late, as
-    /// when the process is paused; only a [guard](Transaction::guard) is safe.
+    /// Waits until the lease has ended, or no renewal was confirmed within its TTL.
+    ///
+    /// That can be noticed late, as when the process is paused, so [fence](Client::with_guard) your writes.
     pub async fn lost(&self) {
         let mut kept = self.kept.clone();
         while kept.changed().await.is_ok() {}
     }
 
-    /// The earliest time at which the lease can expire, which each renewal moves forward. It can be revoked sooner.
+    /// Returns whether [`Lease::lost`] would return at once.
+    pub fn is_lost(&self) -> bool {
+        self.kept.has_changed().is_err()
+    }
+
+    /// Returns the earliest time at which the lease can expire, which each renewal extends. It can be revoked sooner.
     pub fn valid_until(&self) -> std::time::Instant {
         *self.kept.borrow()
     }
 
-    /// Sets a key that ends with the lease, unless it is written again before. Returns its version.
+    /// Writes a key that is deleted when the lease ends. Returns its version.
+    ///
+    /// Any later write to the key detaches it from the lease; see [`Lease::put_sticky`] for a key that you update.
     ///
     /// # Errors
-    /// [`ClientError`], with [`ErrorKind::NoLease`] if the lease has ended; see [`ClientError::is_outcome_unknown`].
+    /// [`ErrorKind::NoLease`] if the lease has ended. Nothing was changed unless [`ClientError::is_outcome_unknown`].
     pub async fn put(
         &self,
         key: impl Into<Bytes>,
@@ -166,11 +238,11 @@ impl Lease {
         self.leases.put(self.id, self.leases.store.qualified(key), value.into()).await
     }
 
-    /// Sets a key that ends with the lease and stays attached to it through updates, such as an increment or a new TTL.
-    /// Only replacing or deleting the key detaches it. Returns its version.
+    /// Like [`Lease::put`], but the key stays attached through updates, such as an increment or a new TTL.
+    /// Only replacing or deleting the key detaches it.
     ///
     /// # Errors
-    /// As [`Lease::put`], and if the cluster is below format version 4.
+    /// Those of [`Lease::put`]. Also fails if the cluster is below format version 4.
     pub async fn put_sticky(
         &self,
         key: impl Into<Bytes>,
@@ -179,19 +251,34 @@ impl Lease {
         self.leases.put_sticky(self.id, self.leases.store.qualified(key), value.into()).await
     }
 
-    /// Waits for a lock, however long that takes. Those who came first get it first. A lease has one place at each
-    /// lock, so tasks that are to exclude each other need a lease each.
+    /// Acquires a lock, waiting for as long as it takes. Waiters get it in arrival order.
+    ///
+    /// Tasks that share a lease also share its locks, so tasks that must exclude each other need a lease each.
     ///
     /// # Errors
-    /// [`ClientError`], with [`ErrorKind::NoLease`] if the lease is lost meanwhile. The lock is not held.
+    /// [`ErrorKind::NoLease`] if the lease is lost while waiting.
     pub async fn lock(&self, name: impl Into<Bytes>) -> Result<Lock, ClientError> {
         self.campaign(name, Bytes::new()).await
     }
 
-    /// The same with a value, such as an address, that [`Client::next_holder`] shows while this one leads.
+    /// Acquires a lock, or returns `None` if another lease still holds it after `wait`. A free lock is always acquired,
+    /// however slow the cluster is, so you can pass [`Duration::ZERO`].
     ///
     /// # Errors
-    /// As [`Lease::lock`].
+    /// Those of [`Lease::lock`].
+    pub async fn try_lock(
+        &self,
+        name: impl Into<Bytes>,
+        wait: Duration,
+    ) -> Result<Option<Lock>, ClientError> {
+        self.try_campaign(name, Bytes::new(), wait).await
+    }
+
+    /// Like [`Lease::lock`], and publishes a value, such as an address, that [`Client::next_holder`] returns to others.
+    ///
+    /// # Errors
+    /// Those of [`Lease::lock`].
+    #[doc(alias = "elect")]
     pub async fn campaign(
         &self,
         name: impl Into<Bytes>,
@@ -201,11 +288,10 @@ impl Lease {
         self.insist(|| self.leases.wait_for_turn(&lock.place)).await.map(|()| lock)
     }
 
-    /// Like [`Lease::campaign`], but returns none if another lease still holds the lock after `wait`. A free lock is
-    /// always acquired, however slow the cluster is, so a wait of zero is a try-lock.
+    /// Like [`Lease::try_lock`], and publishes a value like [`Lease::campaign`].
     ///
     /// # Errors
-    /// As [`Lease::lock`].
+    /// Those of [`Lease::lock`].
     pub async fn try_campaign(
         &self,
         name: impl Into<Bytes>,
@@ -241,10 +327,10 @@ impl Lease {
         entering.await.map_err(|_| ClientError::Closed)?
     }
 
-    /// Ends the lease at once, with its keys and locks.
+    /// Ends the lease at once, which releases its locks and deletes its keys.
     ///
     /// # Errors
-    /// [`ClientError`]. The lease then ends after its lifetime, once all its clones are dropped.
+    /// If this fails, the lease expires within its TTL once you have dropped all its clones and locks.
     pub async fn revoke(self) -> Result<(), ClientError> {
         self.leases.revoke(self.id).await.map(drop)
     }
@@ -271,22 +357,10 @@ impl Lease {
         race(lost, attempts).await
     }
 
-    async fn leave(&self, Place { name, token, .. }: &Place) -> Result<(), ClientError> {
-        self.insist(|| self.leases.leave(name, self.id, *token)).await.map(drop)
-    }
-}
-
-impl Lock {
-    /// The fencing token, which is higher than those of all earlier holders.
-    pub fn token(&self) -> Timestamp {
-        self.place.token
-    }
-
-    /// Returns when the lock is no longer held, its keyspace is dropped, or its lease [is lost](Lease::lost).
-    pub async fn lost(&self) {
-        let Self { lease, place, .. } = self;
+    /// Returns when this lease no longer holds the lock.
+    async fn lose(&self, place: &Place) {
         let taken = async {
-            match lease.insist(|| lease.leases.next_holder(&place.name, Some(place.token))).await {
+            match self.insist(|| self.leases.next_holder(&place.name, Some(place.token))).await {
                 Ok(_) => {}
                 // A user who may no longer read the lock holds it as long as the lease lasts.
                 Err(_) => pending().await,
@@ -300,19 +374,42 @@ impl Lock {
             }
             loop {
                 runtime::sleep(DROP_CHECK_PAUSE).await;
-                let view = lease.leases.store.keyspaces().await;
+                let view = self.leases.store.keyspaces().await;
                 if view.is_ok_and(|view| view.catalog.get(keyspace).is_none()) {
                     return;
                 }
             }
         };
-        race(lease.lost(), race(taken, dropped)).await;
+        race(self.lost(), race(taken, dropped)).await;
     }
 
-    /// Hands the lock to the next one.
+    async fn leave(&self, Place { name, token, .. }: &Place) -> Result<(), ClientError> {
+        self.insist(|| self.leases.leave(name, self.id, *token)).await.map(drop)
+    }
+}
+
+impl Lock {
+    /// Returns the fencing token, which is higher than those of all earlier holders.
+    pub fn token(&self) -> Timestamp {
+        self.place.token
+    }
+
+    /// Waits until the lock is no longer held, its keyspace is dropped, or its lease [is lost](Lease::lost).
+    pub async fn lost(&self) {
+        self.loss().await;
+    }
+
+    /// [`Lock::lost`] without borrowing the lock. The future keeps the lease alive.
+    pub(crate) fn loss(&self) -> impl Future<Output = ()> + Send + 'static {
+        let (lease, place) = (self.lease.clone(), self.place.clone());
+        async move { lease.lose(&place).await }
+    }
+
+    /// Releases the lock, so that the next waiter gets it.
     ///
     /// # Errors
-    /// [`ClientError`], also if the lease is lost. The lock then ends with the lease.
+    /// Fails if the lease is lost. The lock is then released when the lease expires.
+    #[doc(alias = "unlock")]
     pub async fn release(mut self) -> Result<(), ClientError> {
         let result: Result<(), ClientError> = self.lease.leave(&self.place).await;
         self.runtime = None;
@@ -337,11 +434,12 @@ pub(crate) struct Attached {
     pub(crate) is_replaced: bool,
 }
 
+/// # Leases and locks
 impl Transaction {
-    /// Lets the transaction commit only while `token` holds the lock `name`.
+    /// Fences the transaction: it commits only if `token` still holds the lock `name`.
     ///
     /// # Errors
-    /// [`ClientError`], with [`ErrorKind::NotHolder`] if it does not. The transaction has ended.
+    /// [`ErrorKind::NotHolder`] if the token does not hold the lock. Any error ends the transaction.
     pub async fn guard(
         &mut self,
         name: impl Into<Bytes>,
@@ -357,7 +455,7 @@ impl Transaction {
     /// See [`Transaction::attach_sticky`] for a key that you update.
     ///
     /// # Errors
-    /// [`ClientError`], with [`ErrorKind::NoLease`] if the lease has ended. The transaction has ended.
+    /// [`ErrorKind::NoLease`] if the lease has ended. Any error ends the transaction.
     pub async fn attach(
         &mut self,
         lease: LeaseId,

@@ -1,90 +1,179 @@
-//! The client library: a key-value cluster as a handful of async or blocking calls.
+//! The Rust client of kv, a distributed key-value store with strictly serializable transactions.
+//!
+//! [`Client`] is the async client for tokio, and [`blocking::Client`] has the same methods for code without a runtime.
+//! To try the examples, run `kv-node dev`, which starts a local cluster on ports 7101 to 7103.
+//!
+//! # Connect, write and read
 //!
 //! ```no_run
-//! use kv_client::{Client, Value};
+//! use kv_client::Client;
 //!
-//! # async fn demo() -> Result<(), Box<dyn std::error::Error>> {
-//! let client = Client::connect(vec!["127.0.0.1:7101".into()])?;
-//! client.put("greeting", "hello").await?;
-//! if let Some(found) = client.get("greeting").await? {
-//!     let Value::String(bytes) = found.value;
-//!     println!("{}", String::from_utf8_lossy(&bytes));
+//! #[tokio::main(flavor = "current_thread")]
+//! async fn main() -> Result<(), Box<dyn std::error::Error>> {
+//!     let client = Client::connect(vec!["127.0.0.1:7101".into()])?;
+//!     client.put("greeting", "hello").await?;
+//!     if let Some(found) = client.get("greeting").await? {
+//!         println!("{:?} at version {}", found.value.as_str(), found.version);
+//!     }
+//!     client.delete("greeting").await?;
+//!     Ok(())
 //! }
+//! ```
+//!
+//! One address is enough to discover the cluster; list several so that your application can start while a node is down.
+//! For TLS and authentication, see [`access`].
+//!
+//! Keys and values are bytes. You can pass a `String`, a `Vec<u8>`, [`Bytes`] or a string literal; copy a borrowed `&str`
+//! with `to_owned()`. Every write gets a *version*, a [`Timestamp`] that is higher than all earlier versions of the key.
+//! Reads are linearizable: they see every write that was acknowledged before they began.
+//!
+//! # Run a transaction
+//!
+//! [`Client::transact`] runs a closure, commits its writes atomically, and runs it again if the transaction is aborted.
+//! The keys can be on any shards. This one stores its values as [JSON](json):
+//!
+//! ```no_run
+//! #[derive(Default, serde::Serialize, serde::Deserialize)]
+//! struct Account {
+//!     balance: u64,
+//! }
+//!
+//! # async fn example(client: kv_client::Client) -> Result<(), kv_client::ClientError> {
+//! let is_paid = client
+//!     .transact(async |txn| {
+//!         let mut ann: Account = txn.get_json_for_update("account/ann").await?.unwrap_or_default();
+//!         let mut bob: Account = txn.get_json_for_update("account/bob").await?.unwrap_or_default();
+//!         if ann.balance < 30 {
+//!             return Ok(false);
+//!         }
+//!         ann.balance -= 30;
+//!         bob.balance += 30;
+//!         txn.put_json("account/ann", &ann).await?;
+//!         txn.put_json("account/bob", &bob).await?;
+//!         Ok(true)
+//!     })
+//!     .await?;
 //! # Ok(())
 //! # }
 //! ```
 //!
-//! Everything that calls take and return has its name here, so a program depends on no other crate
-//! of the store. Deeper details, such as the shards of a [`Status`], are in [`kv_core`].
+//! # Other tasks
 //!
-//! # How it works
+//! | To | Use |
+//! |---|---|
+//! | write a key only if it is unchanged or absent | [`Client::cas`] |
+//! | write several keys atomically, with or without conditions | [`Client::write_batch`], [`Client::txn`] |
+//! | read a range or prefix as a stream | [`Client::scan`] |
+//! | read many keys consistently without locks, or read past versions | [`Snapshot`] |
+//! | set a TTL, or use counters, lists, sets, sorted sets and hashes | [`values`] |
+//! | watch keys for changes | [`feeds`] |
+//! | take a distributed lock, elect a leader, or delete keys when their owner dies | [`leases`] |
+//! | find keys by their content | [`indexes`], [`sql`] |
+//! | read from a follower | [`Client::get_with`] |
+//! | keep applications apart | [`Client::keyspace`] |
+//! | test your application under faults | the `kv-sim` crate, which runs this client in a simulation |
 //!
-//! All decisions (the node to ask, the time to retry, the request id of a write, the failure of a
-//! call) are made by the [`Router`](kv_router::Router) of kv-router, the same one that the
-//! simulator tests. This crate is its driver: a background task owns the router and one connection
-//! per node, and carries out the router's outputs. A [`Client`] is a cheap handle to that task;
-//! [`blocking::Client`] is a handle for code without a runtime.
+//! # Connection pooling
 //!
-//! A call ends at the latest at its deadline (10 s unless [`Client::with_deadline`] sets another
-//! one), in one of three ways: it was done, nothing was changed, or *the outcome is unknown*. Only
-//! writes, commits and questions for an outcome can end in the last way;
-//! [`ClientError::is_outcome_unknown`] tells it apart. [`Client::outcome`] resolves such a commit later.
+//! You do not need a pool. Create one [`Client`] and clone it: clones are cheap, and share one background task with one
+//! connection per node, over which all concurrent calls are multiplexed. The client opens connections when it needs
+//! them, reopens broken ones, and finds new nodes and leaders by itself.
 //!
-//! A [`Transaction`] reads and writes any keys and takes effect at once or not at all. [`Client::transact`] runs one,
-//! and repeats it if it is aborted. [`Client::write_batch`] and [`Client::txn`] run a whole transaction in one call.
-//! A [`Snapshot`] reads keys and ranges as they were at one moment, without locks, so no writer waits for it.
-//! [`Client::get_with`] reads at any replica, as fresh as a [`Consistency`] says.
-//! Lists, sets, hashes, counters and expiry are in [`values`], lookups by content in [`indexes`], queries in
-//! [`sql`], watches in [`feeds`], locks in [`leases`], and TLS, logins and users in [`access`].
+//! # Timeouts
+//!
+//! Every call has a timeout of 10 seconds, which includes connecting and all retries. Change it with
+//! [`Client::with_deadline`]. Calls that exist to wait, such as taking a lock or reading a watch, have none.
+//!
+//! Prefer that to `tokio::time::timeout`. Dropping a future does not cancel its write, and you would not learn the outcome.
+//!
+//! # Retries and errors
+//!
+//! The client retries every call, with exponential backoff, until it succeeds, fails for good or times out. A leader
+//! change or a node restart therefore shows only as a delay. The cluster deduplicates these retries, so **a call takes
+//! effect at most once**, even an increment. Calling the method again is a new request, which is not deduplicated.
+//!
+//! After an error, check whether the write may have happened before you retry it yourself:
+//!
+//! ```no_run
+//! use std::time::Duration;
+//!
+//! use kv_client::ErrorKind;
+//!
+//! # async fn example(client: kv_client::Client) {
+//! match client.with_deadline(Duration::from_secs(2)).counter("visits").add(1).await {
+//!     Ok(count) => println!("visit {count}"),
+//!     Err(error) if error.is_outcome_unknown() => println!("a retry might count twice: {error}"),
+//!     Err(error) if error.is_retryable() => println!("nothing was changed; retry later: {error}"),
+//!     Err(error) if error.kind() == Some(ErrorKind::NotAnInteger) => println!("not a counter"),
+//!     Err(error) => println!("nothing was changed, and a retry would fail too: {error}"),
+//! }
+//! # }
+//! ```
+//!
+//! [`ClientError`] lists all the ways to classify an error.
+//!
+//! # Cargo features
+//!
+//! The default feature `core` only re-exports the `kv_core` crate, for applications that name its types.
+//! Set `default-features = false` to build the client without Raft and the rest of the server.
 
-pub mod access;
-pub mod blocking;
-#[doc(hidden)]
-pub mod dial;
-pub mod feeds;
-pub mod indexes;
-#[doc(hidden)]
+// Rustdoc lists the methods of `Client` in the order of these declarations, so the common tasks come first.
+// The blank lines keep rustfmt from sorting them.
+mod client;
 pub mod json;
-pub mod leases;
-pub mod links;
-#[doc(hidden)]
-pub mod simulation;
-pub mod sql;
-pub mod tls;
-pub mod values;
+mod transaction;
+mod transaction_scan;
 
 mod batch;
-mod client;
-mod connection;
+mod snapshot;
+pub mod values;
+
 mod consistency;
+pub mod feeds;
+pub mod indexes;
+mod keyspaces;
+pub mod leases;
+pub mod sql;
+
+pub mod access;
+mod admin;
+pub mod blocking;
+mod connection;
+#[doc(hidden)]
+pub mod dial;
 mod driver;
 mod error;
 mod eventual;
 mod hold;
-mod keyspaces;
+pub mod links;
 mod listing;
 mod overview;
+mod pages;
 mod pin;
 mod random;
 mod runtime;
-mod snapshot;
+#[doc(hidden)]
+pub mod simulation;
 mod store;
-mod transaction;
-mod transaction_scan;
+pub mod tls;
 
 #[doc(no_inline)]
 pub use bytes::Bytes;
+#[cfg(feature = "core")]
 #[doc(no_inline)]
 pub use kv_core;
 pub use kv_router::{CallError, InvalidEndpoint, parse_endpoints};
 pub use kv_types::eventual::{KeyspaceStatus, Token};
-pub use kv_types::id::{Address, NodeId, ShardId, Timestamp};
+pub use kv_types::id::{Address, KeyspaceId, NodeId, ShardId, Timestamp};
 pub use kv_types::keyspace::{Keyspace, Keyspaces, Setting};
-pub use kv_types::observe::{Overview, TraceParent};
+pub use kv_types::observe::{Overview, Report, TraceParent};
 pub use kv_types::op::{Expect, Found, Key, KeyRange, Page, PageLimit, Row, Value};
 pub use kv_types::status::Status;
 pub use kv_types::txn::{AbortReason, OutcomeId, TxnOutcome, VERSION_BUFFERED};
-pub use kv_types::wire::{AdminReply, AdminRequest, Levels, MapView, Priority, Refusal};
+pub use kv_types::values::{ErrorKind, Expiry};
+pub use kv_types::wire::{
+    AdminReply, AdminRequest, HelloRefusal, Levels, MapView, Priority, Refusal,
+};
 
 pub use batch::{Compare, Op, TxnResult, WriteBatch};
 pub use client::{Client, DEADLINE_DEFAULT};

@@ -3,6 +3,7 @@
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
+use futures_util::Stream;
 use kv_router::Call;
 use kv_task::answer;
 use kv_types::id::Timestamp;
@@ -10,6 +11,7 @@ use kv_types::op::{Direction, KeyRange, PageLimit, Row};
 use kv_types::values::{Head, Kind};
 
 use crate::error::ClientError;
+use crate::pages::{self, Paged};
 use crate::snapshot::{Cursor, Snapshot};
 
 /// A key in a listing.
@@ -22,11 +24,11 @@ pub struct KeyInfo {
     pub version: Timestamp,
     /// The type of its value.
     pub kind: Kind,
-    /// The size of key and value, as the limit of a keyspace counts it.
+    /// The size of the key and its value, as counted toward the keyspace's size limit.
     pub bytes: u64,
-    /// The expiry of the key.
+    /// The time at which the key expires, if it has a TTL.
     pub expires_at: Option<SystemTime>,
-    /// False if no field has an expiry.
+    /// Whether it is a hash whose fields may have TTLs.
     pub has_expiring_fields: bool,
     /// The value, if it is a string within the size of [`Keys::with_strings`].
     pub string: Option<Bytes>,
@@ -47,7 +49,7 @@ impl KeyInfo {
     }
 }
 
-/// A walk over keys of all types. Made by [`Snapshot::keys`].
+/// A listing of keys of all types. Created by [`Snapshot::keys`].
 #[derive(Clone, Debug)]
 pub struct Keys {
     snapshot: Snapshot,
@@ -56,39 +58,38 @@ pub struct Keys {
 }
 
 impl Snapshot {
-    /// All keys of a range with their types, sizes and expiries, page by page.
+    /// Lists the keys in a range with their types, sizes and expiry times, in ascending byte order.
     pub fn keys(&self, range: impl Into<KeyRange>) -> Keys {
         Keys { snapshot: self.clone(), cursor: Cursor::new(range), string_bytes_max: 0 }
     }
 }
 
 impl Keys {
-    /// The same walk with smaller pages.
+    /// Sets a smaller page size. This does not limit the total number of keys.
     #[must_use]
     pub fn with_limit(mut self, limit: PageLimit) -> Self {
         self.cursor.limit = limit;
         self
     }
 
-    /// The same walk with the values of strings of up to `bytes_max`.
+    /// Also returns the values of strings of up to `bytes_max` bytes, in [`KeyInfo::string`].
     #[must_use]
     pub fn with_strings(self, bytes_max: u32) -> Self {
         Self { string_bytes_max: bytes_max, ..self }
     }
 
-    /// The same walk from the highest key down.
+    /// Lists the keys in descending order.
+    #[doc(alias = "rev", alias = "reverse")]
     #[must_use]
     pub fn backward(mut self) -> Self {
         self.cursor.direction = Direction::Backward;
         self
     }
 
-    /// The next keys; none at the end. A page may be empty before the end.
-    ///
-    /// After an error the call can be repeated, and continues at the same place.
+    /// Returns the next page, or `None` at the end. A page can be empty before the end.
     ///
     /// # Errors
-    /// [`ClientError`]. *Nothing was changed.*
+    /// Those of [`Snapshot::get`]. If you call this again after an error, it continues at the same position.
     pub async fn next_page(&mut self) -> Result<Option<Vec<KeyInfo>>, ClientError> {
         let Some(range) = self.cursor.rest.clone() else { return Ok(None) };
         let (at, limit) = (self.snapshot.timestamp(), self.cursor.limit);
@@ -103,5 +104,18 @@ impl Keys {
         let keys: Vec<KeyInfo> = page.rows.iter().map(KeyInfo::of).collect::<Result<_, _>>()?;
         self.cursor.take(page);
         Ok(Some(keys))
+    }
+
+    /// Converts the listing into a [`Stream`] of keys, which fetches pages as you read it and ends after an error.
+    pub fn into_stream(self) -> impl Stream<Item = Result<KeyInfo, ClientError>> + Send + Unpin {
+        pages::items(self)
+    }
+}
+
+impl Paged for Keys {
+    type Item = KeyInfo;
+
+    async fn page(&mut self) -> Result<Option<Vec<KeyInfo>>, ClientError> {
+        self.next_page().await
     }
 }

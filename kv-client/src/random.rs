@@ -1,7 +1,6 @@
 //! Randomness from the operating system.
 
-use std::fs::File;
-use std::io::{self, Read as _};
+use std::io;
 
 use crate::runtime;
 
@@ -16,7 +15,7 @@ pub(crate) fn bytes<const COUNT: usize>() -> io::Result<[u8; COUNT]> {
     if runtime::is_simulated() {
         bytes.fill_with(|| runtime::draw() as u8);
     } else {
-        File::open("/dev/urandom")?.read_exact(&mut bytes)?;
+        getrandom::fill(&mut bytes)?;
     }
     Ok(bytes)
 }

@@ -1,6 +1,7 @@
 //! Read-only transactions of the async handle.
 
 use bytes::Bytes;
+use futures_util::Stream;
 use kv_router::{Call, PAGE_BYTES_MAX, PAGE_ROWS_MAX};
 use kv_task::answer;
 use kv_types::id::Timestamp;
@@ -8,32 +9,27 @@ use kv_types::op::{Direction, Found, Key, KeyRange, Page, PageLimit, Row};
 
 use crate::client::Client;
 use crate::error::ClientError;
+use crate::pages::{self, Paged};
 
 /// The largest page.
 const PAGE_LIMIT_MAX: PageLimit = PageLimit { rows: PAGE_ROWS_MAX, bytes: PAGE_BYTES_MAX };
 
-/// A read-only transaction: the state of all keys of all shards at one moment.
+/// A read-only transaction, which sees all keys on all shards as of one timestamp.
 ///
-/// A snapshot takes no locks: writers do not wait for it, and it is never aborted. Nodes keep no
-/// record of it, so it needs no end; clones read the same moment. Overwritten values are kept for
-/// ten minutes unless the nodes are configured otherwise. Once the moment is further back than
-/// that, reads fail with [`Refusal::SnapshotTooOld`](kv_types::wire::Refusal::SnapshotTooOld), which
-/// [`ClientError::is_snapshot_too_old`] recognises: begin another snapshot.
+/// A snapshot takes no locks, so it never blocks writers and is never aborted. Nodes keep no state for it, so there is
+/// nothing to close. Old versions are kept for ten minutes by default. After that, reads fail with an error that
+/// [`is_snapshot_too_old`](ClientError::is_snapshot_too_old), unless you have a [`Hold`](crate::Hold).
 ///
 /// ```no_run
-/// # async fn demo() -> Result<(), Box<dyn std::error::Error>> {
-/// # let client = kv_client::Client::connect(vec!["127.0.0.1:7101".into()])?;
 /// use kv_client::KeyRange;
 ///
+/// # async fn example(client: kv_client::Client) -> Result<(), kv_client::ClientError> {
 /// let snapshot = client.begin_read_only().await?;
 /// let total = snapshot.get("total").await?;
 /// let mut orders = snapshot.scan(KeyRange::prefix("order/"));
 /// while let Some(rows) = orders.next_page().await? {
-///     for row in rows {
-///         println!("{:?}: {:?}", row.key.bytes, row.found.value);
-///     }
+///     println!("{} more orders that add up to {total:?}", rows.len());
 /// }
-/// # let _ = total;
 /// # Ok(())
 /// # }
 /// ```
@@ -49,29 +45,28 @@ impl Snapshot {
         Self { client, at }
     }
 
-    /// The moment of the snapshot: reads see every write with this version or a lower one.
-    /// [`Client::begin_read_only_at`] returns to the moment, from any client.
+    /// Returns the snapshot's timestamp: it sees every write with this version or a lower one.
+    /// Any client can pass it to [`Client::begin_read_only_at`] to read the same state.
     pub fn timestamp(&self) -> Timestamp {
         self.at
     }
 
-    /// The value of `key` at that moment, with its version; none if the key did not exist.
+    /// Reads the value and version of a key. Returns `None` if the key did not exist at the snapshot's timestamp.
     ///
     /// # Errors
-    /// [`ClientError`]. *Nothing was changed.*
+    /// Those of [`Client::get`]. Also fails if the snapshot is too old.
     pub async fn get(&self, key: impl Into<Bytes>) -> Result<Option<Found>, ClientError> {
         let call = Call::GetAt { key: Key::new(key), at: self.at };
         self.client.call(call).await.map(answer::found)
     }
 
-    /// One page of a range: its first keys, in the order of their bytes. The next page begins at
-    /// [`Page::next`]. A page without keys may have a next one, if many keys were deleted.
+    /// Reads the first page of a range, for pagination across requests. The next page starts at [`Page::next`].
     ///
-    /// A page holds at most [`PAGE_ROWS_MAX`] keys and [`PAGE_BYTES_MAX`] bytes, or one larger key;
-    /// `limit` narrows that.
+    /// A page has at most [`PageLimit::MAX`], or less if `limit` says so, but always room for one key. It can be empty
+    /// and still have a next page, if many keys were deleted.
     ///
     /// # Errors
-    /// [`ClientError`]. *Nothing was changed.*
+    /// Those of [`Snapshot::get`].
     pub async fn page(
         &self,
         range: impl Into<KeyRange>,
@@ -81,15 +76,16 @@ impl Snapshot {
         self.client.call(call).await.map(answer::page)
     }
 
-    /// All keys of a range, page by page. Ranges of Rust stand for ranges of keys: `..` is all
-    /// keys, `"a".."c"` all keys from `a` on and before `c`; [`KeyRange::prefix`] is all keys with
-    /// a prefix.
+    /// Scans the keys and values of a range, in ascending byte order.
+    ///
+    /// Pass [`KeyRange::prefix`] or a Rust range, such as `"a".."c"` or `..` for all keys.
+    /// A scan skips [collections](crate::values); [`Snapshot::keys`] lists keys of all types.
     pub fn scan(&self, range: impl Into<KeyRange>) -> Scan {
         Scan { snapshot: self.clone(), cursor: Cursor::new(range) }
     }
 }
 
-/// A walk over a range of keys. Made by [`Snapshot::scan`].
+/// A scan over a range of a snapshot. Created by [`Client::scan`] and [`Snapshot::scan`].
 #[derive(Clone, Debug)]
 pub struct Scan {
     snapshot: Snapshot,
@@ -97,25 +93,36 @@ pub struct Scan {
 }
 
 impl Scan {
-    /// The same walk with smaller pages.
+    /// Sets a smaller page size. This does not limit the total number of rows.
     #[must_use]
     pub fn with_limit(mut self, limit: PageLimit) -> Self {
         self.cursor.limit = limit;
         self
     }
 
-    /// The next keys with their values; none at the end. A page may be empty before the end.
-    ///
-    /// After an error the call can be repeated, and continues at the same place.
+    /// Returns the next page, or `None` at the end. A page can be empty before the end.
     ///
     /// # Errors
-    /// [`ClientError`]. *Nothing was changed.*
+    /// Those of [`Snapshot::get`]. If you call this again after an error, it continues at the same position.
     pub async fn next_page(&mut self) -> Result<Option<Vec<Row>>, ClientError> {
         let Some(range) = self.cursor.rest.clone() else {
             return Ok(None);
         };
         let page = self.snapshot.page(range, self.cursor.limit).await?;
         Ok(Some(self.cursor.take(page)))
+    }
+
+    /// Converts the scan into a [`Stream`] of rows, which fetches pages as you read it and ends after an error.
+    pub fn into_stream(self) -> impl Stream<Item = Result<Row, ClientError>> + Send + Unpin {
+        pages::items(self)
+    }
+}
+
+impl Paged for Scan {
+    type Item = Row;
+
+    async fn page(&mut self) -> Result<Option<Vec<Row>>, ClientError> {
+        self.next_page().await
     }
 }
 
@@ -143,12 +150,38 @@ impl Cursor {
     }
 }
 
+/// # Scans and snapshots
 impl Client {
-    /// Begins a read-only transaction at the current moment: it sees every write that was
-    /// acknowledged before. Any node can give the timestamp.
+    /// Scans a range of keys in a new [`Snapshot`]; see [`Snapshot::scan`].
+    ///
+    /// ```no_run
+    /// use futures_util::TryStreamExt;
+    /// use kv_client::KeyRange;
+    ///
+    /// # async fn example(client: kv_client::Client) -> Result<(), kv_client::ClientError> {
+    /// let mut users = client.scan(KeyRange::prefix("user/")).await?.into_stream();
+    /// while let Some(row) = users.try_next().await? {
+    ///     println!("{:?} = {:?}", row.key.bytes, row.found.value.as_str());
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
     ///
     /// # Errors
-    /// [`ClientError`]. *Nothing was changed.*
+    /// Fails if the cluster is unavailable.
+    #[doc(alias = "range", alias = "prefix")]
+    pub async fn scan(&self, range: impl Into<KeyRange>) -> Result<Scan, ClientError> {
+        let range: KeyRange = range.into();
+        Ok(self.begin_read_only().await?.scan(range))
+    }
+
+    /// Takes a [`Snapshot`], which sees every write that was acknowledged before this call.
+    ///
+    /// An eventual keyspace has no snapshots: there, each read returns the current data.
+    ///
+    /// # Errors
+    /// Fails if the cluster is unavailable.
+    #[doc(alias = "snapshot")]
     pub async fn begin_read_only(&self) -> Result<Snapshot, ClientError> {
         Ok(self.begin_read_only_at(if self.is_eventual() {
             Self::present()
@@ -161,22 +194,17 @@ impl Client {
         self.call(Call::Timestamp).await.map(answer::timestamp)
     }
 
-    /// A read-only transaction at an earlier moment: at the timestamp of another snapshot, or at
-    /// the version of a value that was read or written. No node is asked before the first read.
+    /// Returns a [`Snapshot`] of the past, at the timestamp of another snapshot or at any version. This sends no request.
     ///
-    /// Its reads fail with [`Refusal::SnapshotTooOld`](kv_types::wire::Refusal::SnapshotTooOld) if
-    /// the moment is too long ago, and with
-    /// [`Refusal::FutureTimestamp`](kv_types::wire::Refusal::FutureTimestamp) if the timestamp was
-    /// not issued yet. In that case take a timestamp from the cluster, by
-    /// [`Client::begin_read_only`].
+    /// Its reads fail with [`Refusal::SnapshotTooOld`](crate::Refusal::SnapshotTooOld) beyond the retention period, and with
+    /// [`Refusal::FutureTimestamp`](crate::Refusal::FutureTimestamp) if the cluster has not issued the timestamp yet.
     ///
     /// ```no_run
-    /// # async fn demo() -> Result<(), Box<dyn std::error::Error>> {
-    /// # let client = kv_client::Client::connect(vec!["127.0.0.1:7101".into()])?;
+    /// # async fn example(client: kv_client::Client) -> Result<(), kv_client::ClientError> {
     /// let version = client.put("price", "7").await?;
     /// client.put("price", "8").await?;
     /// let before = client.begin_read_only_at(version).get("price").await?;
-    /// # let _ = before;
+    /// assert_eq!(before.unwrap().value.as_str(), Some("7"));
     /// # Ok(())
     /// # }
     /// ```

@@ -329,27 +329,31 @@ pub fn cause(error: &io::Error) -> Option<String> {
 /// Describes the certificate errors for which rustls prints only an identifier.
 #[doc(hidden)]
 pub fn explain(error: &rustls::Error) -> String {
-    // Several of these are opaque values of the verifier, so they are recognized by name.
-    const CAUSES: [(&str, &str); 7] = [
-        (
-            "UnsupportedCertVersion",
-            "X.509 v1 certificates are not supported; issue one with extensions (v3)",
-        ),
-        ("CaUsedAsEndEntity", "this is a CA certificate; use it to issue one with CA:FALSE"),
-        (
-            "UnsupportedSignatureAlgorithm",
-            "unsupported signature: the CA must use RSA, P-256, P-384 or Ed25519, and not SHA-1",
-        ),
-        (
-            "UnknownIssuer",
-            "it was not issued by a trusted CA, or an intermediate certificate is missing",
-        ),
-        ("BadSignature", "it was not signed by the trusted CA of that name"),
-        ("BadEncoding", "the certificate is malformed"),
-        ("Expired", "the certificate has expired; renew it"),
-    ];
-    let rustls::Error::InvalidCertificate(flaw) = error else { return error.to_string() };
-    let name: String = format!("{flaw:?}");
-    let known = CAUSES.iter().find(|(identifier, _)| name.contains(identifier));
-    known.map_or_else(|| error.to_string(), |(_, text)| (*text).to_owned())
+    use rustls::CertificateError as Problem;
+    let rustls::Error::InvalidCertificate(problem) = error else { return error.to_string() };
+    let text: &str = match problem {
+        Problem::UnsupportedSignatureAlgorithmContext { .. }
+        | Problem::UnsupportedSignatureAlgorithmForPublicKeyContext { .. } => {
+            "unsupported signature: the CA must use RSA, P-256, P-384 or Ed25519, and not SHA-1"
+        }
+        Problem::UnknownIssuer => {
+            "it was not issued by a trusted CA, or an intermediate certificate is missing"
+        }
+        Problem::BadSignature => "it was not signed by the trusted CA of that name",
+        Problem::BadEncoding => "the certificate is malformed",
+        Problem::Expired | Problem::ExpiredContext { .. } => {
+            "the certificate has expired; renew it"
+        }
+        Problem::Other(other) => match other.0.downcast_ref() {
+            Some(webpki::Error::UnsupportedCertVersion) => {
+                "X.509 v1 certificates are not supported; issue one with extensions (v3)"
+            }
+            Some(webpki::Error::CaUsedAsEndEntity) => {
+                "this is a CA certificate; use it to issue one with CA:FALSE"
+            }
+            _ => return error.to_string(),
+        },
+        _ => return error.to_string(),
+    };
+    text.to_owned()
 }

@@ -10,7 +10,7 @@ use kv_router::{Call, CallError, TxnHandle, TxnOp, TxnOptions};
 use kv_task::{Handle as _, Store as _, StoreError as _, answer};
 use kv_types::id::Timestamp;
 use kv_types::op::{Expect, Found, Key, Value};
-use kv_types::txn::VERSION_BUFFERED;
+use kv_types::txn::{OutcomeId, TxnOutcome, VERSION_BUFFERED};
 use kv_types::values::KeyOp;
 
 use crate::client::Client;
@@ -18,32 +18,17 @@ use crate::driver::{CasResult, Reply};
 use crate::error::ClientError;
 use crate::leases::Attached;
 
-/// A transaction: reads and writes of any keys that take effect together, or not at all.
+/// An interactive transaction: reads and writes of any keys that take effect atomically, or not at all.
 ///
-/// Keys that the transaction reads stay locked until its end, so no other transaction changes them
-/// meanwhile. Writes are kept in the client until [`Transaction::commit`]; the transaction's own
-/// reads see them before. If a step fails, except with
-/// [`CallError::NoTransaction`], the transaction is over
-/// and nothing of it took effect. [`Client::transact`] repeats the transaction where that makes
-/// sense. A [typed operation](crate::values) that does not fit its value leaves the transaction open.
+/// Usually you get one from [`Client::transact`], which commits it and retries after an abort.
+/// Use [`Client::begin`] to do both yourself.
 ///
-/// A transaction that is dropped, or not used for a minute, is rolled back. If the future of a step
-/// is dropped half-way, the next step ends the transaction, because the effect of the interrupted
-/// step is unknown.
+/// Reads lock their keys until the transaction ends. Writes are buffered in the client until the commit, and the
+/// transaction's own reads see them. An error ends the transaction, except that of a [typed operation](crate::values) or a
+/// [JSON conversion](crate::json) that does not fit its value.
 ///
-/// ```no_run
-/// # async fn demo() -> Result<(), Box<dyn std::error::Error>> {
-/// # let client = kv_client::Client::connect(vec!["127.0.0.1:7101".into()])?;
-/// let mut txn = client.begin().await?;
-/// if let Some(found) = txn.get_for_update("draft").await? {
-///     let kv_client::Value::String(text) = found.value;
-///     txn.put("published", text).await?;
-///     txn.delete("draft").await?;
-/// }
-/// txn.commit().await?;
-/// # Ok(())
-/// # }
-/// ```
+/// A transaction is rolled back if you drop it, or if it lasts longer than a minute. If you drop the future of an
+/// operation, the next operation ends the transaction, because the effect of the interrupted one is unknown.
 #[derive(Debug)]
 pub struct Transaction {
     pub(crate) client: Client,
@@ -61,6 +46,7 @@ pub struct Transaction {
     pub(crate) attached: BTreeMap<Key, Attached>,
 }
 
+/// # Reading, writing and committing
 impl Transaction {
     /// A transaction that the router has begun.
     pub(crate) fn new(client: Client, handle: TxnHandle) -> Self {
@@ -75,17 +61,18 @@ impl Transaction {
         }
     }
 
-    /// Lets the following steps name keys in the keyspace of `other`, a client of the same cluster
-    /// ([`Client::keyspace`]).
+    /// Switches the following operations to the keyspace of `other`, so that one transaction can span keyspaces.
+    /// `other` must be a client of the same cluster; see [`Client::keyspace`].
     pub fn use_keyspace_of(&mut self, other: &Client) {
         self.client.keyspace = other.keyspace;
     }
 
-    /// The value of `key`, with its version; none if the key does not exist. A value that the
-    /// transaction itself wrote has the version [`VERSION_BUFFERED`].
+    /// Reads a key under a shared lock, which blocks writers. Returns `None` if the key does not exist.
+    ///
+    /// A value that this transaction has written has the version [`VERSION_BUFFERED`].
     ///
     /// # Errors
-    /// [`ClientError`]. *Nothing was changed.*
+    /// Any error ends the transaction, and none of it takes effect.
     pub async fn get(&mut self, key: impl Into<Bytes>) -> Result<Option<Found>, ClientError> {
         let key = Key::new(key);
         let op = match self.written.contains(&key.bytes) {
@@ -95,12 +82,13 @@ impl Transaction {
         self.call(op).await.map(answer::found)
     }
 
-    /// Like [`Transaction::get`], for a key that is going to be written: other transactions neither
-    /// read nor write the key until the end. Two transactions that only [`get`](Transaction::get) a
-    /// key before both write it wait for each other, and one of them is aborted.
+    /// Reads a key under an exclusive lock, like `SELECT ... FOR UPDATE` in SQL.
+    ///
+    /// Use it for keys that you intend to write. Two transactions that both [`get`](Transaction::get) a key and then write it
+    /// deadlock, and one of them is aborted.
     ///
     /// # Errors
-    /// [`ClientError`]. *Nothing was changed.*
+    /// Any error ends the transaction, and none of it takes effect.
     pub async fn get_for_update(
         &mut self,
         key: impl Into<Bytes>,
@@ -112,8 +100,8 @@ impl Transaction {
     /// order of `keys`. Transactions that lock all their keys with this call do not deadlock with each other.
     ///
     /// ```no_run
-    /// # async fn demo(client: kv_client::Client) -> Result<(), kv_client::ClientError> {
-    /// let is_claimed = client
+    /// # async fn example(client: kv_client::Client) -> Result<(), kv_client::ClientError> {
+    /// let is_booked = client
     ///     .transact(async |txn| {
     ///         let seats = txn.get_many_for_update(["seat/14a", "seat/14b"]).await?;
     ///         if seats.iter().any(Option::is_some) {
@@ -124,13 +112,12 @@ impl Transaction {
     ///         Ok(true)
     ///     })
     ///     .await?;
-    /// # let _ = is_claimed;
     /// # Ok(())
     /// # }
     /// ```
     ///
     /// # Errors
-    /// [`ClientError`]. *Nothing was changed.*
+    /// Any error ends the transaction, and none of it takes effect.
     pub async fn get_many_for_update(
         &mut self,
         keys: impl IntoIterator<Item = impl Into<Bytes>>,
@@ -144,10 +131,10 @@ impl Transaction {
         Ok(found)
     }
 
-    /// Sets `key` to `value` at the commit. No node is asked.
+    /// Writes a value to a key when the transaction commits. This sends no request.
     ///
     /// # Errors
-    /// [`ClientError`]. *Nothing was changed.*
+    /// Any error ends the transaction, and none of it takes effect.
     pub async fn put(
         &mut self,
         key: impl Into<Bytes>,
@@ -156,19 +143,18 @@ impl Transaction {
         self.call(put_op(key, value)).await.map(answer::buffered)
     }
 
-    /// Removes `key` at the commit. No node is asked.
+    /// Deletes a key when the transaction commits. This sends no request.
     ///
     /// # Errors
-    /// [`ClientError`]. *Nothing was changed.*
+    /// Any error ends the transaction, and none of it takes effect.
     pub async fn delete(&mut self, key: impl Into<Bytes>) -> Result<(), ClientError> {
         self.call(TxnOp::Delete { key: Key::new(key) }).await.map(answer::buffered)
     }
 
-    /// Sets `key` to `value` at the commit if `expect` holds. The key is locked as by
-    /// [`Transaction::get_for_update`], so the expectation still holds at the commit.
+    /// Locks a key for update, and writes a value to it if it meets the expectation. A mismatch is not an error.
     ///
     /// # Errors
-    /// [`ClientError`]. *Nothing was changed.* An expectation that does not hold is no error.
+    /// Any error ends the transaction, and none of it takes effect.
     pub async fn cas(
         &mut self,
         key: impl Into<Bytes>,
@@ -184,22 +170,20 @@ impl Transaction {
         Ok(result)
     }
 
-    /// Makes all writes take effect at once, exactly once. Returns their version; none if there
-    /// were no writes.
+    /// Applies all writes atomically. Returns their version, or `None` if there were no writes.
     ///
-    /// If the future is dropped, the commit goes on in the background.
+    /// If you drop the future, the commit continues in the background.
     ///
     /// # Errors
-    /// [`ClientError`]; see [`ClientError::is_outcome_unknown`]. If the outcome is known, *nothing
-    /// was changed*.
+    /// Nothing was changed unless [`ClientError::is_outcome_unknown`]; in that case, call [`Client::outcome`].
     pub async fn commit(mut self) -> Result<Option<Timestamp>, ClientError> {
         self.commit_once().await
     }
 
-    /// Drops all writes and locks.
+    /// Discards all writes and releases all locks.
     ///
     /// # Errors
-    /// [`ClientError`], if there was nothing to roll back. *Nothing was changed.*
+    /// Fails if the transaction has already ended.
     pub async fn rollback(mut self) -> Result<(), ClientError> {
         self.is_over = true;
         self.call(TxnOp::Rollback).await.map(answer::rolled_back)
@@ -266,92 +250,42 @@ impl Drop for Transaction {
     }
 }
 
+/// # Transactions
 impl Client {
-    /// Begins a transaction; no node is asked. Its age counts from this moment: of two transactions
-    /// that wait for each other, the younger one is aborted.
+    /// Runs `body` in a transaction, commits it, and returns the result of `body`.
     ///
-    /// # Errors
-    /// [`ClientError::Closed`].
-    pub async fn begin(&self) -> Result<Transaction, ClientError> {
-        let handle = self.begin_with(TxnOptions::new(self.age())).await?;
-        Ok(Transaction::new(self.clone(), handle))
-    }
-
-    /// Runs `body` in a transaction, commits it, and returns the result of `body`. An aborted
-    /// transaction runs again from the beginning, after a pause. It keeps the age of the first
-    /// attempt, so that its turn comes. The client's deadline limits all attempts together.
+    /// If the transaction is aborted, as after a deadlock or a leader change, `body` runs again after a backoff. A retry keeps
+    /// the priority of the first attempt, so it cannot starve. The client's timeout applies to all attempts together.
     ///
-    /// `body` may run more than once, so its effects outside of the transaction must allow that. To
-    /// leave without writing, let `body` return before its first write.
+    /// - Side effects of `body` outside of the transaction must be safe to repeat.
+    /// - If `body` returns `Ok`, its writes are committed. If it returns an error, they are discarded.
+    /// - Reads are validated when the attempt ends, so during a leader change `body` may see an outdated value in an attempt
+    ///   that is then retried. Whatever this method returns, including an error of `body`, rests on valid reads.
     ///
-    /// Reads are validated when the attempt ends. During a leader change, `body` may therefore read an outdated
-    /// value in an attempt that is then aborted. Whatever this function returns, including an error of `body`, rests on
-    /// valid reads.
+    /// In a spawned task, the closure must be `async move` and own what it captures. Otherwise the compiler reports that
+    /// "`Send` is not general enough".
     ///
     /// ```no_run
-    /// # async fn demo() -> Result<(), Box<dyn std::error::Error>> {
-    /// # let client = kv_client::Client::connect(vec!["127.0.0.1:7101".into()])?;
-    /// let is_swapped = client
-    ///     .transact(async |txn| {
-    ///         let left = txn.get_for_update("left").await?;
-    ///         let right = txn.get_for_update("right").await?;
-    ///         let (Some(left), Some(right)) = (left, right) else {
-    ///             return Ok(false);
-    ///         };
-    ///         let kv_client::Value::String(left) = left.value;
-    ///         let kv_client::Value::String(right) = right.value;
-    ///         txn.put("left", right).await?;
-    ///         txn.put("right", left).await?;
-    ///         Ok(true)
-    ///     })
-    ///     .await?;
-    /// # let _ = is_swapped;
-    /// # Ok(())
-    /// # }
-    /// ```
-    ///
-    /// In a task of its own, as for `tokio::spawn`, the closure must own everything it uses: write
-    /// `async move`, and clone values that are needed afterwards. For a closure that borrows, the
-    /// compiler cannot tell that the task may move between threads, and says that "`Send` is not
-    /// general enough". Results leave the closure as its return value.
-    ///
-    /// ```no_run
-    /// # fn demo(client: kv_client::Client) {
+    /// # fn example(client: kv_client::Client, name: String) {
     /// tokio::spawn(async move {
-    ///     let name = String::from("ann");
     ///     let key = format!("guest/{name}");
     ///     let is_new = client
     ///         .transact(async move |txn| {
-    ///             let is_new = txn.get_for_update(key.clone()).await?.is_none();
-    ///             txn.put(key.clone(), "invited").await?;
-    ///             Ok(is_new)
+    ///             let visits: Option<u32> = txn.get_json_for_update(key.clone()).await?;
+    ///             txn.put_json(key.clone(), &(visits.unwrap_or(0) + 1)).await?;
+    ///             Ok(visits.is_none())
     ///         })
     ///         .await?;
-    ///     println!("{name} is invited, for the first time: {is_new}");
+    ///     println!("{name} is new: {is_new}");
     ///     Ok::<_, kv_client::ClientError>(())
     /// });
     /// # }
     /// ```
     ///
     /// # Errors
-    /// The error of `body` unless that is an abort, the last abort, or the error of the commit. See
-    /// [`ClientError::is_outcome_unknown`].
-    ///
-    /// # Examples
-    /// ```no_run
-    /// use kv_client::Client;
-    ///
-    /// fn invite(client: Client, name: String) {
-    ///     tokio::spawn(async move {
-    ///         let key = format!("guest/{name}");
-    ///         let result = client.transact(async move |txn| txn.put(key.clone(), "invited").await);
-    ///         match result.await {
-    ///             Ok(()) => println!("{name} is invited"),
-    ///             Err(error) => println!("{name}: {error}"),
-    ///         }
-    ///     });
-    /// }
-    /// ```
+    /// Returns the error of `body` or of the commit, or the last abort once the timeout has passed.
+    /// Nothing was changed unless [`ClientError::is_outcome_unknown`]; in that case, call [`Client::outcome`].
+    #[doc(alias = "transaction")]
     pub async fn transact<T>(
         &self,
         body: impl AsyncFnMut(&mut Transaction) -> Result<T, ClientError>,
@@ -359,7 +293,7 @@ impl Client {
         self.transact_with_version(body).await.map(|(answer, _)| answer)
     }
 
-    /// Like [`Client::transact`], and also returns the version of the writes; none if there were none.
+    /// Like [`Client::transact`], and also returns the version of the writes, or `None` if there were none.
     ///
     /// # Errors
     /// Those of [`Client::transact`].
@@ -378,6 +312,50 @@ impl Client {
                 return Ok(answer);
             }
         }
+    }
+
+    /// Begins a transaction that you commit, and retry, yourself. This sends no request.
+    ///
+    /// In a deadlock, the transaction that began later is aborted.
+    ///
+    /// ```no_run
+    /// # async fn example(client: kv_client::Client) -> Result<(), kv_client::ClientError> {
+    /// let mut txn = client.begin().await?;
+    /// if let Some(draft) = txn.get_for_update("draft").await? {
+    ///     txn.put("published", draft.value).await?;
+    ///     txn.delete("draft").await?;
+    /// }
+    /// txn.commit().await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    /// Only [`ClientError::Closed`].
+    pub async fn begin(&self) -> Result<Transaction, ClientError> {
+        let handle = self.begin_with(TxnOptions::new(self.age())).await?;
+        Ok(Transaction::new(self.clone(), handle))
+    }
+
+    /// Finds out whether a transaction or batch with an unknown outcome was committed. Any client can ask.
+    ///
+    /// If the transaction is still undecided, this aborts it, so the result is final.
+    ///
+    /// ```no_run
+    /// use kv_client::{Client, ClientError, TxnOutcome, WriteBatch};
+    ///
+    /// async fn is_written(client: &Client, batch: WriteBatch) -> Result<bool, ClientError> {
+    ///     let Err(error) = client.write_batch(batch).await else { return Ok(true) };
+    ///     let Some(id) = error.outcome_id() else { return Err(error) };
+    ///     Ok(matches!(client.outcome(&id).await?, TxnOutcome::Committed { .. }))
+    /// }
+    /// ```
+    ///
+    /// # Errors
+    /// [`CallError::OutcomeForgotten`] if the cluster no longer has the outcome, and [`CallError::WrongOutcomeId`] if the ID
+    /// is from another cluster. After a timeout, ask again.
+    pub async fn outcome(&self, id: &OutcomeId) -> Result<TxnOutcome, ClientError> {
+        self.call(Call::Outcome { id: *id }).await.map(answer::outcome)
     }
 
     /// Begins the next attempt of a transaction, with the time that is left for all attempts as its

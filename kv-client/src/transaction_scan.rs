@@ -4,29 +4,23 @@ use std::collections::BTreeSet;
 use std::sync::PoisonError;
 
 use bytes::Bytes;
+use futures_util::Stream;
 use kv_router::TxnOp;
 use kv_task::answer;
 use kv_types::op::Key;
 use kv_types::op::{KeyRange, Page, PageLimit, Row};
 
 use crate::error::ClientError;
+use crate::pages::{self, Paged};
 use crate::snapshot::Cursor;
 use crate::transaction::Transaction;
 
+/// # Scans
 impl Transaction {
-    /// One page of a range: its first keys, in the order of their bytes, with the transaction's own
-    /// writes. The next page begins at [`Page::next`]. A page without keys may have a next one.
-    ///
-    /// The part of the range up to there is locked as by [`Transaction::get`], including keys that
-    /// do not exist: until the end of the transaction no other client adds or removes keys in that
-    /// part. Some keys behind it may be locked, too.
-    ///
-    /// A page holds at most [`PAGE_ROWS_MAX`](kv_router::PAGE_ROWS_MAX) keys and
-    /// [`PAGE_BYTES_MAX`](kv_router::PAGE_BYTES_MAX) bytes, or one larger key; `limit`
-    /// narrows that.
+    /// Reads and locks the first page of a range; see [`Snapshot::page`](crate::Snapshot::page) and [`Transaction::scan`].
     ///
     /// # Errors
-    /// [`ClientError`]. *Nothing was changed.*
+    /// Any error ends the transaction, and none of it takes effect.
     pub async fn page(
         &mut self,
         range: impl Into<KeyRange>,
@@ -35,11 +29,11 @@ impl Transaction {
         self.call(TxnOp::Scan { range: range.into(), limit }).await.map(answer::page)
     }
 
-    /// The keys of all types in a range, with the transaction's own writes. The whole range is locked as by
-    /// [`Transaction::page`]. Each key with a TTL counts as an operation of the transaction.
+    /// Lists the keys of all types in a range, including this transaction's writes, and locks the range like
+    /// [`Transaction::scan`]. Each key with a TTL counts toward the transaction's limit on operations.
     ///
     /// # Errors
-    /// [`ClientError`]. *Nothing was changed.*
+    /// Any error ends the transaction, and none of it takes effect.
     pub async fn keys(&mut self, range: impl Into<KeyRange>) -> Result<Vec<Bytes>, ClientError> {
         let range: KeyRange = range.into();
         let mut pages = self.scan(range.clone());
@@ -67,21 +61,19 @@ impl Transaction {
         Ok(keys.into_iter().collect())
     }
 
-    /// All keys of a range, page by page, each locked as by [`Transaction::page`]. The ranges are
-    /// those of [`Snapshot::scan`](crate::Snapshot::scan), which locks nothing.
+    /// Scans a range like [`Snapshot::scan`](crate::Snapshot::scan), including this transaction's writes.
+    ///
+    /// The part that you have read is under a shared lock, so nobody can change, insert or delete keys in it (no phantoms)
+    /// until the transaction ends. The lock can extend somewhat beyond the last key read.
     ///
     /// ```no_run
-    /// # async fn demo() -> Result<(), Box<dyn std::error::Error>> {
-    /// # let client = kv_client::Client::connect(vec!["127.0.0.1:7101".into()])?;
-    /// use kv_client::KeyRange;
+    /// use futures_util::TryStreamExt;
+    /// use kv_client::{KeyRange, Row};
     ///
+    /// # async fn example(client: kv_client::Client) -> Result<(), kv_client::ClientError> {
     /// let mut txn = client.begin().await?;
-    /// let mut guests = txn.scan(KeyRange::prefix("guest/"));
-    /// let mut count = 0;
-    /// while let Some(rows) = guests.next_page().await? {
-    ///     count += rows.len();
-    /// }
-    /// if count < 10 {
+    /// let guests: Vec<Row> = txn.scan(KeyRange::prefix("guest/")).into_stream().try_collect().await?;
+    /// if guests.len() < 10 {
     ///     txn.put("guest/ann", "table 3").await?;
     /// }
     /// txn.commit().await?;
@@ -93,7 +85,7 @@ impl Transaction {
     }
 }
 
-/// A walk over a range of keys that locks it. Made by [`Transaction::scan`].
+/// A scan that locks what it reads. Created by [`Transaction::scan`].
 #[derive(Debug)]
 pub struct TransactionScan<'a> {
     txn: &'a mut Transaction,
@@ -101,22 +93,35 @@ pub struct TransactionScan<'a> {
 }
 
 impl TransactionScan<'_> {
-    /// The same walk with smaller pages.
+    /// Sets a smaller page size. This does not limit the total number of rows.
     #[must_use]
     pub fn with_limit(mut self, limit: PageLimit) -> Self {
         self.cursor.limit = limit;
         self
     }
 
-    /// The next keys with their values; none at the end. A page may be empty before the end.
+    /// Returns the next page, or `None` at the end. A page can be empty before the end.
     ///
     /// # Errors
-    /// [`ClientError`]; then the transaction is over. *Nothing was changed.*
+    /// Any error ends the transaction, and none of it takes effect.
     pub async fn next_page(&mut self) -> Result<Option<Vec<Row>>, ClientError> {
         let Some(range) = self.cursor.rest.clone() else {
             return Ok(None);
         };
         let page = self.txn.page(range, self.cursor.limit).await?;
         Ok(Some(self.cursor.take(page)))
+    }
+
+    /// Converts the scan into a [`Stream`] of rows, which fetches and locks pages as you read it and ends after an error.
+    pub fn into_stream(self) -> impl Stream<Item = Result<Row, ClientError>> + Send + Unpin {
+        pages::items(self)
+    }
+}
+
+impl Paged for TransactionScan<'_> {
+    type Item = Row;
+
+    async fn page(&mut self) -> Result<Option<Vec<Row>>, ClientError> {
+        self.next_page().await
     }
 }

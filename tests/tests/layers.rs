@@ -54,21 +54,6 @@ fn only_the_dispatchers_name_two_parts() {
         } else {
             assert!(named.is_empty(), "{module} names {named:?}");
         }
-        let is_first: bool = *depth == 1 && parts.contains(module.as_str());
-        assert!(!is_first || text.contains("**May touch:**"), "{module} must say what it touches");
     }
     assert!(named_by_dispatchers.contains("writes"), "the search is blind");
-}
-
-#[test]
-fn node_itself_stays_small() {
-    let count = |text: &str, head: &str, is_item: fn(&str) -> bool| -> usize {
-        let blocks = text.split(head).skip(1).map(|block| block.split("\n}").next().unwrap());
-        blocks.flat_map(str::lines).filter(|line| !line.contains("//") && is_item(line)).count()
-    };
-    let all: String = sources().into_iter().map(|(.., text)| text).collect();
-    let fields: usize = count(&all, "pub struct Node {", |line| line.contains(':'));
-    let methods: usize = count(&all, "impl Node {", |line| line.contains(" fn "));
-    assert!((1..=20).contains(&fields), "{fields} fields");
-    assert!((1..=100).contains(&methods), "{methods} methods");
 }

@@ -1,8 +1,7 @@
 //! The shape of the workspace.
 //!
-//! The architecture is a statement about what knows what. A dependency that is not on this list
-//! breaks it: a core that knows its store, a checker that shares code with what it checks, a
-//! production program with the simulator in it.
+//! The architecture is a statement about what knows what. A dependency in the wrong direction breaks it: a core that
+//! knows its store, a checker that shares code with what it checks, a production program with the simulator in it.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -11,93 +10,27 @@ use std::path::{Path, PathBuf};
 use kv_tests::{build, workspace_root};
 use serde_json::Value;
 
-/// Who depends on whom, of any kind.
-const EDGES: [(&str, &str); 82] = [
-    ("kv-router", "kv-types"),
-    ("kv-core", "kv-types"),
-    ("kv-core", "kv-router"),
-    ("kv-storage", "kv-types"),
-    ("kv-client", "kv-types"),
-    ("kv-client", "kv-router"),
-    ("kv-client", "kv-core"),
-    ("kv-gate", "kv-types"),
-    ("kv-gate", "kv-router"),
-    ("kv-task", "kv-types"),
-    ("kv-task", "kv-router"),
-    ("kv-client", "kv-task"),
-    ("kv-gate", "kv-task"),
-    ("kv-index", "kv-types"),
-    ("kv-index", "kv-router"),
-    ("kv-index", "kv-task"),
-    ("kv-client", "kv-index"),
-    ("kv-sim", "kv-index"),
-    ("kv-sim", "kv-task"),
-    ("kv-sql", "kv-types"),
-    ("kv-sql", "kv-router"),
-    ("kv-sql", "kv-task"),
-    ("kv-sql", "kv-index"),
-    ("kv-client", "kv-sql"),
-    ("kv-sim", "kv-sql"),
-    ("kv-tests", "kv-task"),
-    // So are watches, leases and locks.
-    ("kv-watch", "kv-types"),
-    ("kv-watch", "kv-router"),
-    ("kv-watch", "kv-task"),
-    ("kv-client", "kv-watch"),
-    ("kv-gate", "kv-watch"),
-    ("kv-transfer", "kv-watch"),
-    ("kv-sim", "kv-watch"),
-    ("kv-cli", "kv-task"),
-    ("kv-transfer", "kv-types"),
-    ("kv-transfer", "kv-router"),
-    ("kv-transfer", "kv-task"),
-    ("kv-transfer", "kv-index"),
-    ("kv-transfer", "kv-sql"),
-    ("kv-transfer", "kv-text"),
-    ("kv-cli", "kv-transfer"),
-    // `DUMP` and `RESTORE` have the format of Redis' files, and a file has functions, which only Lua can read.
-    ("kv-gate", "kv-transfer"),
-    ("kv-gate", "kv-sql"),
-    ("kv-cli", "kv-gate"),
-    ("kv-sim", "kv-transfer"),
-    ("kv-bucket", "kv-transfer"),
-    ("kv-cli", "kv-bucket"),
-    ("kv-node", "kv-bucket"),
-    ("kv-node", "kv-transfer"),
-    ("kv-etcd", "kv-types"),
-    ("kv-etcd", "kv-router"),
-    ("kv-etcd", "kv-task"),
-    ("kv-etcd", "kv-watch"),
-    ("kv-node", "kv-etcd"),
-    ("kv-cli", "kv-etcd"),
-    ("kv-sim", "kv-etcd"),
-    ("kv-node", "kv-watch"),
-    ("kv-node", "kv-core"),
-    ("kv-node", "kv-client"),
-    ("kv-node", "kv-gate"),
-    ("kv-node", "kv-task"),
-    ("kv-node", "kv-text"),
-    ("kv-sim", "kv-gate"),
-    ("kv-tests", "kv-gate"),
-    ("kv-node", "kv-storage"),
-    ("kv-sim", "kv-testbed"),
-    ("kv-sim", "kv-core"),
-    ("kv-sim", "kv-storage"),
-    ("kv-sim", "kv-check"),
-    ("kv-sim", "kv-text"),
-    ("kv-check", "kv-text"),
-    ("kv-testbed", "kv-check"),
-    // Applications run in the simulator with the real client, and `kv verify` checks what it records.
-    ("kv-sim", "kv-client"),
-    ("kv-cli", "kv-check"),
-    ("kv-cli", "kv-types"),
-    ("kv-cli", "kv-router"),
-    ("kv-cli", "kv-client"),
-    ("kv-cli", "kv-text"),
-    ("kv-tests", "kv-core"),
-    ("kv-tests", "kv-storage"),
-    ("kv-tests", "kv-client"),
-    ("kv-tests", "kv-check"),
+/// A crate may depend only on crates of earlier rows.
+const RANKS: [&[&str]; 9] = [
+    &["kv-features"],
+    &["kv-types", "kv-text"],
+    &["kv-router", "kv-storage", "kv-check"],
+    &["kv-core", "kv-task", "kv-testbed"],
+    &["kv-index", "kv-watch"],
+    &["kv-sql", "kv-etcd"],
+    &["kv-client", "kv-transfer"],
+    &["kv-gate", "kv-bucket"],
+    &["kv-node", "kv-cli", "kv-sim", "kv-tests"],
+];
+
+/// Crates, and what they must not build even indirectly, although the ranks would allow it.
+const FORBIDDEN: [(&[&str], &[&str]); 4] = [
+    // The checker and the testbed judge the store, so they share no code with it.
+    (&["kv-check", "kv-testbed"], &["kv-types"]),
+    (&["kv-core"], &["kv-storage"]),
+    // Layers are ordinary clients, and an edit of Raft must not rebuild them.
+    (&["kv-gate", "kv-etcd", "kv-bucket", "kv-client"], &["kv-core", "kv-storage"]),
+    (&["kv-node", "kv-cli", "kv-client"], &["kv-testbed"]),
 ];
 
 fn packages() -> Vec<Value> {
@@ -127,15 +60,21 @@ fn dependencies() -> BTreeSet<(String, String)> {
 
 #[test]
 fn crates_depend_on_each_other_as_designed_and_not_otherwise() {
-    let members: BTreeSet<_> = packages().iter().map(name).collect();
-    let has_code = |to: &String| members.contains(to) && to != "kv-features";
-    let actual: BTreeSet<_> = dependencies().into_iter().filter(|(_, to)| has_code(to)).collect();
-    let expected: BTreeSet<_> =
-        EDGES.iter().map(|(from, to)| ((*from).to_owned(), (*to).to_owned())).collect();
-    let surplus: Vec<_> = actual.difference(&expected).collect();
-    let missing: Vec<_> = expected.difference(&actual).collect();
-    assert!(surplus.is_empty(), "edges that are not allowed: {surplus:?}");
-    assert!(missing.is_empty(), "edges that the design names and nobody needs: {missing:?}");
+    let rank = |name: &str| RANKS.iter().position(|row| row.contains(&name));
+    for (from, to) in dependencies().iter().filter(|(_, to)| to.starts_with("kv-")) {
+        assert!(rank(to).is_some() && rank(to) < rank(from), "{from} must not depend on {to}");
+    }
+    for (users, forbidden) in FORBIDDEN {
+        for user in users {
+            // The default feature of the client re-exports kv-core.
+            let tree = variants(&["--package", user, "--no-default-features"]);
+            let built: Vec<&str> =
+                tree.iter().filter_map(|(_, used)| used.split(' ').next()).collect();
+            assert!(built.contains(&"kv-features"), "the tree of {user} is understood");
+            let found = forbidden.iter().find(|name| built.contains(name));
+            assert_eq!(found, None, "{user} builds a crate that it must not know");
+        }
+    }
 }
 
 /// The dependencies of a build, with the features of both ends. A list of crates would not do: one that
@@ -196,17 +135,6 @@ fn a_crate_that_macros_share_with_one_program_is_shared_with_all() {
     }
 }
 
-/// What would go wrong: every edit of the node or of Raft builds these again.
-#[test]
-fn the_gate_and_the_store_are_built_without_the_node() {
-    for package in ["kv-gate", "kv-storage"] {
-        let tree = variants(&["--package", package]);
-        let holds = |name: &str| tree.iter().any(|(_, used)| used.split(' ').next() == Some(name));
-        assert!(holds("kv-types"), "the tree of {package} is understood");
-        assert!(!holds("kv-core"), "{package} depends on kv-core");
-    }
-}
-
 /// What would go wrong: a decision depends on a clock, a file or the order of a hash map.
 #[test]
 fn the_crates_that_decide_have_no_standard_library() {
@@ -233,7 +161,11 @@ fn nobody_but_the_simulator_can_turn_the_planted_bugs_on() {
             ["kv-types", "kv-core", "kv-storage", "kv-sim"].contains(&name(&package).as_str());
         assert!(!holds || allowed, "{} has a feature `mutants`", name(&package));
         let default = features["default"].as_array().cloned().unwrap_or_default();
-        assert!(default.is_empty(), "{} turns on {default:?} by default", name(&package));
+        assert!(
+            default.iter().all(|feature| feature == "core"),
+            "{} turns on {default:?} by default",
+            name(&package)
+        );
     }
 }
 

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use kv_client::leases::Lock;
-use kv_client::{Client, ClientError, Found, Value};
+use kv_client::{Client, ClientError, Found, json};
 
 /// A customer is waiting, so calls give up sooner than by default.
 const DEADLINE: Duration = Duration::from_secs(2);
@@ -53,7 +53,5 @@ pub async fn next_invoice(kv: &Client) -> Result<i64, ClientError> {
 
 /// The number in a key; 0 if it is absent.
 pub fn number(found: Option<Found>) -> i64 {
-    found.map_or(0, |Found { value: Value::String(text), .. }| {
-        String::from_utf8_lossy(&text).parse().expect("the shop stores only numbers")
-    })
+    found.map_or(0, |found| json::decode(found.value).expect("the shop stores only numbers"))
 }

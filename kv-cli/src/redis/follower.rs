@@ -13,7 +13,7 @@ use kv_gate::Reply;
 use kv_types::op::KEY_BYTES_MAX;
 
 use super::backlog::Backlog;
-use super::source::{Break, Source, encoded, items, number, string};
+use super::source::{Break, Source, Unexpected, encoded, items, number, string};
 use super::target::Name;
 use super::url::Url;
 use crate::temporary;
@@ -185,7 +185,9 @@ impl Keys {
             let question: Vec<Bytes> =
                 ["COMMAND".into(), "GETKEYS".into()].into_iter().chain(words.to_vec()).collect();
             return match self.helper.ask(&question) {
-                Err(error) if error.to_string().starts_with("says: ERR") => Ok(Vec::new()),
+                Err(error) if Unexpected::of(&error).and_then(Unexpected::code) == Some("ERR") => {
+                    Ok(Vec::new())
+                }
                 keys => Ok(items(keys?).into_iter().map(string).collect()),
             };
         };

@@ -1,6 +1,7 @@
 //! A connection to a Redis server. A migration sends only commands that read.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
 use std::io::{self, BufRead as _, BufReader, Read};
 use std::time::SystemTime;
 
@@ -57,21 +58,42 @@ pub(super) fn invalid(what: impl Into<String>) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, what.into())
 }
 
-/// The error for a line that was not expected. Some errors of Redis pass by themselves.
+/// A line of the server that was not expected, usually an error reply.
+#[derive(Debug)]
+pub(super) struct Unexpected(String);
+
+impl Unexpected {
+    /// Finds it in an error that [`unexpected`] has created.
+    pub(super) fn of(error: &io::Error) -> Option<&Self> {
+        error.get_ref()?.downcast_ref()
+    }
+
+    /// The error code of an error reply, such as `NOPERM`.
+    pub(super) fn code(&self) -> Option<&str> {
+        self.0.strip_prefix('-')?.split(' ').next()
+    }
+}
+
+impl fmt::Display for Unexpected {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "says: {}", self.0.strip_prefix('-').unwrap_or(&self.0).escape_debug())
+    }
+}
+
+impl std::error::Error for Unexpected {}
+
+/// The error for a line that was not expected. Some errors of Redis are temporary.
 pub(super) fn unexpected(line: &str) -> io::Error {
-    let what = format!(
-        "says: {}",
-        line.strip_prefix('-').unwrap_or(line).chars().take(200).collect::<String>().escape_debug()
-    );
-    let may_pass: bool = ["-LOADING", "-BUSY", "-NOMASTERLINK", "-MASTERDOWN"]
-        .iter()
-        .any(|code| line.starts_with(code));
-    if may_pass { io::Error::other(what) } else { invalid(what) }
+    let line = Unexpected(line.chars().take(200).collect());
+    let is_temporary =
+        matches!(line.code(), Some("LOADING" | "BUSY" | "NOMASTERLINK" | "MASTERDOWN"));
+    let kind = if is_temporary { io::ErrorKind::Other } else { io::ErrorKind::InvalidData };
+    io::Error::new(kind, line)
 }
 
 /// Returns whether the server does not know a command, or does not allow it.
 pub(super) fn is_rejection(error: &io::Error) -> bool {
-    ["says: ERR", "says: NOPERM"].iter().any(|start| error.to_string().starts_with(start))
+    matches!(Unexpected::of(error).and_then(Unexpected::code), Some("ERR" | "NOPERM"))
 }
 
 /// A server that breaks off at the first command usually expects another kind of TLS.
@@ -252,7 +274,13 @@ impl Source {
         if database != self.selected {
             match self.ask(&["SELECT", &database.to_string()]) {
                 Ok(_) => self.selected = database,
-                Err(error) if error.to_string().contains("out of range") => return Ok(false),
+                // Redis has no error code for this.
+                Err(error)
+                    if Unexpected::of(&error)
+                        .is_some_and(|line| line.0.contains("out of range")) =>
+                {
+                    return Ok(false);
+                }
                 Err(error) => return Err(error),
             }
         }

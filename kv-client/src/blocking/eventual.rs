@@ -3,19 +3,20 @@
 use super::Client;
 use crate::{Bytes, ClientError, KeyspaceStatus, Siblings, Token, WriteBatch};
 
+/// # Eventual keyspaces
 impl Client {
-    /// Like [`crate::Client::is_eventual`].
+    /// Blocking version of [`crate::Client::is_eventual`].
     pub fn is_eventual(&self) -> bool {
         self.client.is_eventual()
     }
 
-    /// Like [`crate::Client::with_quorum`].
+    /// Blocking version of [`crate::Client::with_quorum`].
     #[must_use]
     pub fn with_quorum(&self, count: u32) -> Self {
         Self { client: self.client.with_quorum(count), runtime: self.runtime.clone() }
     }
 
-    /// Like [`crate::Client::through`].
+    /// Blocking version of [`crate::Client::through`].
     #[must_use]
     pub fn through(&self, address: &str) -> Self {
         Self { client: self.client.through(address), runtime: self.runtime.clone() }

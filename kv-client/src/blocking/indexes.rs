@@ -4,6 +4,7 @@ use super::{Client, Snapshot, Transaction};
 use crate::ClientError;
 use crate::indexes::{Build, Comparison, Definition, Hits, Index, Lookup, SchemaView, Survey};
 
+/// # Secondary indexes
 impl Client {
     forward! {
         to client: "crate::Client";

@@ -3,26 +3,15 @@
 use bytes::Bytes;
 use kv_types::id::Timestamp;
 use kv_types::op::{Found, KeyRange, Page, PageLimit, Row};
+use serde::de::DeserializeOwned;
 use tokio::runtime::Handle;
 
-use super::Client;
+use super::{Client, Items};
 use crate::error::ClientError;
 use crate::listing::KeyInfo;
 use crate::values::Blocking;
 
-/// Like [`crate::Snapshot`], for code without a runtime.
-///
-/// ```no_run
-/// # fn demo() -> Result<(), Box<dyn std::error::Error>> {
-/// let client = kv_client::blocking::Client::connect(vec!["127.0.0.1:7101".into()])?;
-/// let snapshot = client.begin_read_only()?;
-/// let mut scan = snapshot.scan("a".."c");
-/// while let Some(rows) = scan.next_page()? {
-///     println!("{} keys", rows.len());
-/// }
-/// # Ok(())
-/// # }
-/// ```
+/// Blocking version of [`crate::Snapshot`].
 #[derive(Clone, Debug)]
 pub struct Snapshot {
     pub(super) snapshot: crate::Snapshot,
@@ -33,7 +22,7 @@ impl Snapshot {
     /// Like [`crate::Client::siblings`], in the keyspace of the snapshot.
     ///
     /// # Errors
-    /// [`ClientError`]; see there.
+    /// The same as for the async method.
     pub fn siblings(&self, key: impl Into<Bytes>) -> Result<crate::Siblings, ClientError> {
         self.runtime.block_on(self.snapshot.client.siblings(key))
     }
@@ -42,7 +31,7 @@ impl Snapshot {
         Blocking(self.snapshot.runner(), self.runtime.clone())
     }
 
-    /// Like [`crate::Snapshot::timestamp`].
+    /// Blocking version of [`crate::Snapshot::timestamp`].
     pub fn timestamp(&self) -> Timestamp {
         self.snapshot.timestamp()
     }
@@ -50,22 +39,23 @@ impl Snapshot {
     forward! {
         to snapshot: "crate::Snapshot";
         fn get(self: &Self, key: impl Into<Bytes>) -> Result<Option<Found>, ClientError>;
+        fn get_json[T: DeserializeOwned](self: &Self, key: impl Into<Bytes>) -> Result<Option<T>, ClientError>;
         fn page(self: &Self, range: impl Into<KeyRange>, limit: PageLimit)
             -> Result<Page, ClientError>;
     }
 
-    /// Like [`crate::Snapshot::scan`].
+    /// Blocking version of [`crate::Snapshot::scan`].
     pub fn scan(&self, range: impl Into<KeyRange>) -> Scan {
         Scan { scan: self.snapshot.scan(range), runtime: self.runtime.clone() }
     }
 
-    /// Like [`crate::Snapshot::keys`].
+    /// Blocking version of [`crate::Snapshot::keys`].
     pub fn keys(&self, range: impl Into<KeyRange>) -> Keys {
         Keys { keys: self.snapshot.keys(range), runtime: self.runtime.clone() }
     }
 }
 
-/// Like [`crate::Keys`], for code without a runtime.
+/// Blocking version of [`crate::Keys`].
 #[derive(Clone, Debug)]
 pub struct Keys {
     keys: crate::Keys,
@@ -73,19 +63,19 @@ pub struct Keys {
 }
 
 impl Keys {
-    /// Like [`crate::Keys::with_limit`].
+    /// Blocking version of [`crate::Keys::with_limit`].
     #[must_use]
     pub fn with_limit(self, limit: PageLimit) -> Self {
         Self { keys: self.keys.with_limit(limit), ..self }
     }
 
-    /// Like [`crate::Keys::with_strings`].
+    /// Blocking version of [`crate::Keys::with_strings`].
     #[must_use]
     pub fn with_strings(self, bytes_max: u32) -> Self {
         Self { keys: self.keys.with_strings(bytes_max), ..self }
     }
 
-    /// Like [`crate::Keys::backward`].
+    /// Blocking version of [`crate::Keys::backward`].
     #[must_use]
     pub fn backward(self) -> Self {
         Self { keys: self.keys.backward(), ..self }
@@ -97,7 +87,16 @@ impl Keys {
     }
 }
 
-/// Like [`crate::Scan`], for code without a runtime.
+impl IntoIterator for Keys {
+    type Item = Result<KeyInfo, ClientError>;
+    type IntoIter = Items<'static, KeyInfo>;
+
+    fn into_iter(self) -> Self::IntoIter {
+        Items::new(self.keys.into_stream(), self.runtime)
+    }
+}
+
+/// Blocking version of [`crate::Scan`].
 #[derive(Clone, Debug)]
 pub struct Scan {
     scan: crate::Scan,
@@ -105,7 +104,7 @@ pub struct Scan {
 }
 
 impl Scan {
-    /// Like [`crate::Scan::with_limit`].
+    /// Blocking version of [`crate::Scan::with_limit`].
     #[must_use]
     pub fn with_limit(self, limit: PageLimit) -> Self {
         Self { scan: self.scan.with_limit(limit), ..self }
@@ -117,7 +116,16 @@ impl Scan {
     }
 }
 
-/// Like [`crate::Hold`], for code without a runtime.
+impl IntoIterator for Scan {
+    type Item = Result<Row, ClientError>;
+    type IntoIter = Items<'static, Row>;
+
+    fn into_iter(self) -> Self::IntoIter {
+        Items::new(self.scan.into_stream(), self.runtime)
+    }
+}
+
+/// Blocking version of [`crate::Hold`].
 #[derive(Debug)]
 pub struct Hold {
     hold: crate::Hold,
@@ -125,31 +133,40 @@ pub struct Hold {
 }
 
 impl Hold {
-    /// Like [`crate::Hold::release`].
+    /// Blocking version of [`crate::Hold::release`].
     pub fn release(self) {
         self.runtime.block_on(self.hold.release());
     }
 }
 
+/// # Scans and snapshots
 impl Client {
-    /// Like [`crate::Client::hold`].
+    /// Blocking version of [`crate::Client::scan`]. Iterate over the result with a `for` loop.
     ///
     /// # Errors
-    /// [`ClientError`]. *No key was changed.*
+    /// The same as for the async method.
+    pub fn scan(&self, range: impl Into<KeyRange>) -> Result<Scan, ClientError> {
+        Ok(self.begin_read_only()?.scan(range))
+    }
+
+    /// Blocking version of [`crate::Client::hold`].
+    ///
+    /// # Errors
+    /// The same as for the async method.
     pub fn hold(&self) -> Result<Hold, ClientError> {
         Ok(Hold { hold: self.runtime.block_on(self.client.hold())?, runtime: self.runtime.clone() })
     }
 
-    /// Like [`crate::Client::begin_read_only`].
+    /// Blocking version of [`crate::Client::begin_read_only`].
     ///
     /// # Errors
-    /// [`ClientError`]. *Nothing was changed.*
+    /// The same as for the async method.
     pub fn begin_read_only(&self) -> Result<Snapshot, ClientError> {
         let snapshot = self.runtime.block_on(self.client.begin_read_only())?;
         Ok(Snapshot { snapshot, runtime: self.runtime.clone() })
     }
 
-    /// Like [`crate::Client::begin_read_only_at`].
+    /// Blocking version of [`crate::Client::begin_read_only_at`].
     pub fn begin_read_only_at(&self, at: Timestamp) -> Snapshot {
         let snapshot = self.client.begin_read_only_at(at);
         Snapshot { snapshot, runtime: self.runtime.clone() }

@@ -10,45 +10,46 @@ use tokio::runtime::Handle;
 use super::Client;
 use crate::sql::{self, Engine, Error, Scalar, Statement, Table};
 
-/// Like [`sql::Session`].
+/// Blocking version of [`sql::Session`].
 #[derive(Debug)]
 pub struct Session {
     session: sql::Session,
     runtime: Handle,
 }
 
-/// Like [`sql::Rows`].
+/// Blocking version of [`sql::Rows`].
 #[derive(Debug)]
 pub struct Rows {
     rows: sql::Rows,
     runtime: Handle,
 }
 
+/// # SQL
 impl Client {
-    /// Like [`crate::Client::sql`].
+    /// Blocking version of [`crate::Client::sql`].
     pub fn sql(&self) -> Session {
         self.sql_with(&Engine::default())
     }
 
-    /// Like [`crate::Client::sql_with`].
+    /// Blocking version of [`crate::Client::sql_with`].
     pub fn sql_with(&self, engine: &Engine) -> Session {
         Session { session: self.client.sql_with(engine), runtime: self.runtime.clone() }
     }
 }
 
 impl Session {
-    /// Like [`kv_sql::Session::query`].
+    /// Blocking version of [`kv_sql::Session::query`].
     ///
     /// # Errors
-    /// [`Error`]; see there.
+    /// The same as for the async method.
     pub fn query(&mut self, text: &str, parameters: &[Scalar]) -> Result<Rows, Error> {
         self.run(&Statement::parse(text)?, parameters)
     }
 
-    /// Like [`kv_sql::Session::run`].
+    /// Blocking version of [`kv_sql::Session::run`].
     ///
     /// # Errors
-    /// [`Error`]; see there.
+    /// The same as for the async method.
     pub fn run(&mut self, statement: &Statement, parameters: &[Scalar]) -> Result<Rows, Error> {
         let rows: sql::Rows = self.runtime.block_on(self.session.run(statement, parameters))?;
         Ok(Rows { rows, runtime: self.runtime.clone() })
@@ -59,34 +60,34 @@ impl Session {
         fn tables(self: &Self) -> Result<Vec<Table>, Error>;
     }
 
-    /// Like [`kv_sql::Session::is_in_transaction`].
+    /// Blocking version of [`kv_sql::Session::is_in_transaction`].
     pub fn is_in_transaction(&self) -> bool {
         self.session.is_in_transaction()
     }
 
-    /// Like [`kv_sql::Session::interruption`].
+    /// Blocking version of [`kv_sql::Session::interruption`].
     pub fn interruption(&self) -> Arc<AtomicBool> {
         self.session.interruption()
     }
 }
 
 impl Rows {
-    /// Like [`kv_sql::Rows::columns`].
+    /// Blocking version of [`kv_sql::Rows::columns`].
     pub fn columns(&self) -> &[String] {
         self.rows.columns()
     }
 
-    /// Like [`kv_sql::Rows::warnings`].
+    /// Blocking version of [`kv_sql::Rows::warnings`].
     pub fn warnings(&self) -> &[String] {
         self.rows.warnings()
     }
 
-    /// Like [`kv_sql::Rows::changed_count`].
+    /// Blocking version of [`kv_sql::Rows::changed_count`].
     pub fn changed_count(&self) -> Option<u64> {
         self.rows.changed_count()
     }
 
-    /// Like [`kv_sql::Rows::timestamp`].
+    /// Blocking version of [`kv_sql::Rows::timestamp`].
     pub fn timestamp(&self) -> Option<Timestamp> {
         self.rows.timestamp()
     }
@@ -97,10 +98,10 @@ impl Rows {
         fn all(self: Self) -> Result<Vec<Vec<Scalar>>, Error>;
     }
 
-    /// Like [`kv_sql::Rows::typed`].
+    /// Blocking version of [`kv_sql::Rows::typed`].
     ///
     /// # Errors
-    /// [`Error`]; see there.
+    /// The same as for the async method.
     pub fn typed<T: DeserializeOwned>(self) -> Result<Vec<T>, Error> {
         self.runtime.block_on(self.rows.typed())
     }

@@ -3,26 +3,17 @@
 use bytes::Bytes;
 use kv_types::id::Timestamp;
 use kv_types::op::{Expect, Found, KeyRange, Page, PageLimit, Row};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
 use tokio::runtime::Handle;
 
-use super::Client;
+use super::{Client, Items};
 use crate::driver::CasResult;
 use crate::error::ClientError;
 use crate::transaction::Attempts;
 use crate::values::Blocking;
 
-/// Like [`crate::Transaction`], for code without a runtime.
-///
-/// ```no_run
-/// # fn demo() -> Result<(), Box<dyn std::error::Error>> {
-/// let client = kv_client::blocking::Client::connect(vec!["127.0.0.1:7101".into()])?;
-/// let mut txn = client.begin()?;
-/// txn.put("left", "1")?;
-/// txn.put("right", "2")?;
-/// txn.commit()?;
-/// # Ok(())
-/// # }
-/// ```
+/// Blocking version of [`crate::Transaction`].
 #[derive(Debug)]
 pub struct Transaction {
     pub(super) txn: crate::Transaction,
@@ -34,7 +25,7 @@ impl Transaction {
         Blocking(self.txn.runner(), self.runtime.clone())
     }
 
-    /// Like [`crate::Transaction::use_keyspace_of`].
+    /// Blocking version of [`crate::Transaction::use_keyspace_of`].
     pub fn use_keyspace_of(&mut self, other: &Client) {
         self.txn.use_keyspace_of(&other.client);
     }
@@ -51,6 +42,11 @@ impl Transaction {
         fn delete(self: &mut Self, key: impl Into<Bytes>) -> Result<(), ClientError>;
         fn cas(self: &mut Self, key: impl Into<Bytes>, expect: Expect, value: impl Into<Bytes>)
             -> Result<CasResult, ClientError>;
+        fn get_json[T: DeserializeOwned](self: &mut Self, key: impl Into<Bytes>) -> Result<Option<T>, ClientError>;
+        fn get_json_for_update[T: DeserializeOwned](self: &mut Self, key: impl Into<Bytes>)
+            -> Result<Option<T>, ClientError>;
+        fn put_json[T: Serialize + ?Sized](self: &mut Self, key: impl Into<Bytes>, value: &T)
+            -> Result<(), ClientError>;
         fn keys(self: &mut Self, range: impl Into<KeyRange>) -> Result<Vec<Bytes>, ClientError>;
         fn page(self: &mut Self, range: impl Into<KeyRange>, limit: PageLimit)
             -> Result<Page, ClientError>;
@@ -58,33 +54,13 @@ impl Transaction {
         fn rollback(self: Self) -> Result<(), ClientError>;
     }
 
-    /// Like [`crate::Transaction::scan`].
-    ///
-    /// # Examples
-    /// ```no_run
-    /// use kv_client::blocking::{Client, Transaction};
-    /// use kv_client::{ClientError, KeyRange};
-    ///
-    /// fn invite(client: &Client, name: &str) -> Result<bool, ClientError> {
-    ///     client.transact(|txn: &mut Transaction| {
-    ///         let mut guests = txn.scan(KeyRange::prefix("guest/"));
-    ///         let mut count = 0;
-    ///         while let Some(rows) = guests.next_page()? {
-    ///             count += rows.len();
-    ///         }
-    ///         if count < 10 {
-    ///             txn.put(format!("guest/{name}"), "invited")?;
-    ///         }
-    ///         Ok(count < 10)
-    ///     })
-    /// }
-    /// ```
+    /// Blocking version of [`crate::Transaction::scan`]. Iterate over the result with a `for` loop.
     pub fn scan(&mut self, range: impl Into<KeyRange>) -> TransactionScan<'_> {
         TransactionScan { scan: self.txn.scan(range), runtime: self.runtime.clone() }
     }
 }
 
-/// Like [`crate::TransactionScan`], for code without a runtime.
+/// Blocking version of [`crate::TransactionScan`].
 #[derive(Debug)]
 pub struct TransactionScan<'a> {
     scan: crate::TransactionScan<'a>,
@@ -92,7 +68,7 @@ pub struct TransactionScan<'a> {
 }
 
 impl TransactionScan<'_> {
-    /// Like [`crate::TransactionScan::with_limit`].
+    /// Blocking version of [`crate::TransactionScan::with_limit`].
     #[must_use]
     pub fn with_limit(self, limit: PageLimit) -> Self {
         Self { scan: self.scan.with_limit(limit), ..self }
@@ -104,39 +80,27 @@ impl TransactionScan<'_> {
     }
 }
 
+impl<'a> IntoIterator for TransactionScan<'a> {
+    type Item = Result<Row, ClientError>;
+    type IntoIter = Items<'a, Row>;
+
+    fn into_iter(self) -> Self::IntoIter {
+        Items::new(self.scan.into_stream(), self.runtime)
+    }
+}
+
+/// # Transactions
 impl Client {
-    /// Like [`crate::Client::begin`].
+    /// Blocking version of [`crate::Client::begin`].
     ///
     /// # Errors
-    /// [`ClientError::Closed`].
-    ///
-    /// # Examples
-    /// ```no_run
-    /// use kv_client::blocking::Client;
-    /// use kv_client::{ClientError, Value};
-    ///
-    /// fn publish(client: &Client) -> Result<(), ClientError> {
-    ///     let mut txn = client.begin()?;
-    ///     if let Some(draft) = txn.get_for_update("draft")? {
-    ///         let Value::String(text) = draft.value;
-    ///         txn.put("published", text)?;
-    ///         txn.delete("draft")?;
-    ///     }
-    ///     match txn.commit() {
-    ///         Ok(_) => println!("published"),
-    ///         Err(error) if error.is_aborted() => println!("nothing was changed; run it again"),
-    ///         Err(error) if error.is_outcome_unknown() => println!("ask how it ended"),
-    ///         Err(error) => return Err(error),
-    ///     }
-    ///     Ok(())
-    /// }
-    /// ```
+    /// The same as for the async method.
     pub fn begin(&self) -> Result<Transaction, ClientError> {
         let txn = self.runtime.block_on(self.client.begin())?;
         Ok(Transaction { txn, runtime: self.runtime.clone() })
     }
 
-    /// Like [`crate::Client::transact`].
+    /// Blocking version of [`crate::Client::transact`].
     ///
     /// # Errors
     /// Those of [`crate::Client::transact`].
@@ -147,8 +111,8 @@ impl Client {
         self.transact_with_retries(u32::MAX, body).map(|(answer, _)| answer)
     }
 
-    /// Like [`Client::transact`], but with at most `retries` attempts after the first one. Also
-    /// returns the version of the writes; none if there were none.
+    /// Like [`Client::transact`], with at most `retries` retries. Also returns the version of the writes, or `None` if there
+    /// were none.
     ///
     /// # Errors
     /// Those of [`Client::transact`].

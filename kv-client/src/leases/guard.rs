@@ -27,11 +27,13 @@ pub(crate) struct Guard {
     token: Timestamp,
 }
 
+/// # Fenced writes
 impl Client {
-    /// The same client, with writes that commit only while `token` holds `lock`, a [qualified](Client::qualified) name.
-    /// Otherwise they fail with [`ErrorKind::NotHolder`].
+    /// Returns a handle whose writes commit only while the fencing token `token` holds `lock`, a
+    /// [qualified](Client::qualified) name. Otherwise they fail with [`ErrorKind::NotHolder`].
     ///
-    /// Writes to eventual keyspaces and administrative changes cannot be fenced, so this client rejects them.
+    /// Writes to eventual keyspaces and administrative changes cannot be fenced, so this handle rejects them.
+    #[doc(alias = "fence")]
     #[must_use]
     pub fn with_guard(&self, lock: Key, token: Timestamp) -> Self {
         let mut client: Self = self.clone();
@@ -39,7 +41,7 @@ impl Client {
         client
     }
 
-    /// Returns whether this client was made by [`Client::with_guard`].
+    /// Returns whether this handle comes from [`Client::with_guard`].
     pub fn is_guarded(&self) -> bool {
         self.guard.is_some()
     }

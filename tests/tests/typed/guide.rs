@@ -180,15 +180,14 @@ mod feeds {
 
 #[rustfmt::skip]
 mod basics {
-    use kv_client::{Client, Value};
+    use kv_client::Client;
 
     /// `endpoint` is the address of any node, such as "127.0.0.1:7101".
     async fn greet(endpoint: String) -> Result<(), Box<dyn std::error::Error>> {
         let client = Client::connect(vec![endpoint])?;
         client.put("greeting", "hello").await?;
         if let Some(found) = client.get("greeting").await? {
-            let Value::String(bytes) = found.value;
-            println!("{}", String::from_utf8_lossy(&bytes));
+            println!("{}", found.value.as_str().unwrap_or("(not UTF-8)"));
         }
         Ok(())
     }
@@ -202,7 +201,7 @@ mod basics {
 
 #[rustfmt::skip]
 mod transactions {
-    use kv_client::{Client, ClientError, Transaction, Value};
+    use kv_client::{Client, ClientError, Transaction};
 
     async fn swap(txn: &mut Transaction) -> Result<bool, ClientError> {
         let left = txn.get_for_update("left").await?;
@@ -210,9 +209,8 @@ mod transactions {
         let (Some(left), Some(right)) = (left, right) else {
             return Ok(false);
         };
-        let (Value::String(left), Value::String(right)) = (left.value, right.value);
-        txn.put("left", right).await?;
-        txn.put("right", left).await?;
+        txn.put("left", right.value).await?;
+        txn.put("right", left.value).await?;
         Ok(true)
     }
 

@@ -194,7 +194,7 @@ pub enum CallError {
         id: OutcomeId,
     },
     /// The deadline passed after an administrative request was sent. *It may have taken effect.* It is safe to retry.
-    #[error("the request was sent but timed out; it is safe to retry")]
+    #[error("the request was sent but not confirmed; it is safe to retry")]
     AdminUnknown,
     /// The deadline passed before the request took effect. *Nothing was changed.*
     #[error("no node could serve the request in time{}", last_answer(last.as_ref()))]

@@ -40,18 +40,23 @@ pub enum CodecError {
     },
 }
 
-/// The beginning of serde's message about an unknown variant. A test checks that serde still uses
-/// it.
-const KNOWN_VARIANTS: &str = "expected variant index 0 <= i <";
-
 impl CodecError {
     /// Returns whether the bytes are valid up to a variant that the type does not have. A newer
     /// program wrote them.
     pub fn is_unknown_variant(&self) -> bool {
-        match self {
-            Self::Malformed(reason) => reason.contains(KNOWN_VARIANTS),
-            Self::TrailingBytes { .. } => false,
+        #[derive(serde::Deserialize)]
+        enum Probe {
+            Only,
         }
+        // serde has no type for this error, and released clients match on our variants. Comparing with an error
+        // provoked here works with whichever version of serde an application has locked.
+        let (Self::Malformed(reason), Err(Self::Malformed(provoked))) =
+            (self, decode::<Probe>(&[1]))
+        else {
+            return false;
+        };
+        let is_not_digit = |byte: &u8| !byte.is_ascii_digit();
+        reason.bytes().filter(is_not_digit).eq(provoked.bytes().filter(is_not_digit))
     }
 }
 

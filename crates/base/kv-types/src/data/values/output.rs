@@ -191,10 +191,12 @@ pub enum ErrorKind {
     NotHolder,
     /// The keyspace is read-only because it is being restored or belongs to a standby.
     ReadOnly,
+    /// The client could not convert a value to or from JSON. Nodes never report this.
+    Json,
 }
 
 impl ErrorKind {
-    const ALL: [Self; 23] = [
+    const ALL: [Self; 24] = [
         Self::WrongType,
         Self::NotAnInteger,
         Self::NotANumber,
@@ -218,6 +220,7 @@ impl ErrorKind {
         Self::NoLease,
         Self::NotHolder,
         Self::ReadOnly,
+        Self::Json,
     ];
 
     /// Returns the kind for an error code, or `None` if the code is unknown.
