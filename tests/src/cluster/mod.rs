@@ -101,8 +101,10 @@ impl Cluster {
             cluster.proxies = Some(proxies.expect("the proxies can listen"));
         }
         if cluster.settings.has_tls {
+            // Clients of the frontends verify the address that they connect to.
+            let addresses: Vec<String> = (0..count).map(|at| cluster.ip(at)).collect();
             Run::new(build::kv_node())
-                .line("tls init node")
+                .line(&format!("tls init node,{}", addresses.join(",")))
                 .current_dir(cluster.path(""))
                 .succeeds();
             cluster.kv_env.insert("KV_TLS_CA", cluster.path("certs/ca.crt").display().to_string());
