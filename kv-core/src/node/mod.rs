@@ -168,10 +168,18 @@ impl Node {
     /// blocks. The caller must then drain [`Node::poll_output`], and must read `now` after the last arrival: the
     /// promises of a voter must not begin earlier.
     pub fn step(&mut self, now: Instant, arrivals: impl IntoIterator<Item = Arrival>) {
-        self.core.advance(now);
+        self.advance(now);
         arrivals.into_iter().for_each(|arrival| self.on_arrival(arrival));
         self.settle();
         self.rights.expire_tokens(&self.core);
+    }
+
+    fn advance(&mut self, now: Instant) {
+        let before = self.core.now;
+        self.core.advance(now);
+        if self.core.notice_gap(before) {
+            self.oracle.on_gap();
+        }
     }
 
     fn on_arrival(&mut self, arrival: Arrival) {

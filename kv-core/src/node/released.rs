@@ -28,7 +28,7 @@ impl Node {
         context: &Context,
         waited: Duration,
     ) -> bool {
-        self.core.advance(now);
+        self.advance(now);
         self.core.admit(request, context, waited)
     }
 

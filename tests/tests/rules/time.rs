@@ -12,12 +12,16 @@ use super::sql;
 
 const LARGE_BYTES: usize = 200_000;
 
+fn faketime_library() -> String {
+    let printed =
+        Run::new(Command::new("faketime")).line("-m -f +0 printenv LD_PRELOAD").succeeds();
+    printed.stdout.trim().to_owned()
+}
+
 /// Starts a node with a clock that is `offset` from the real one.
 fn start_one(cluster: &mut Cluster, at: usize, offset: &str, mut command: Command) {
-    let library =
-        Run::new(Command::new("faketime")).line("-m -f +0 printenv LD_PRELOAD").succeeds().stdout;
     command
-        .env("LD_PRELOAD", library.trim())
+        .env("LD_PRELOAD", faketime_library())
         .env("FAKETIME", offset)
         .env("FAKETIME_DONT_FAKE_MONOTONIC", "1");
     cluster.start_with(at, command);
@@ -293,4 +297,32 @@ fn a_time_from_when_cluster_time_was_ahead_draws_a_warning_even_after_a_step() {
             .contains("may select an earlier moment")
     );
     assert!(!cluster.kv("export --at 1s").succeeds().all().contains("earlier moment"));
+}
+
+#[test]
+#[ignore = "needs faketime"]
+fn a_jump_of_both_clocks_of_the_leader_expires_nothing() {
+    let mut cluster = Cluster::builder(3).options(&["--shards", "2"]).prepare();
+    let offset_file = |cluster: &Cluster, at: usize| cluster.path(&format!("offset-{at}"));
+    for at in 0..cluster.size() {
+        std::fs::write(offset_file(&cluster, at), "+0").unwrap();
+        let mut command = cluster.command(at);
+        command
+            .env("LD_PRELOAD", faketime_library())
+            .env("FAKETIME_TIMESTAMP_FILE", offset_file(&cluster, at));
+        command.env("FAKETIME_CACHE_DURATION", "1").env("FAKETIME_DONT_FAKE_MONOTONIC", "0");
+        cluster.start_with(at, command);
+    }
+    cluster.wait_until_ready();
+    cluster.kv("put session 1 --ttl 6h").succeeds();
+    let leaders = cluster.client().map().unwrap().leaders;
+    let (_, leader) = leaders.iter().find(|(shard, _)| *shard == kv_client::ShardId::META).unwrap();
+    let leader = leader.0 as usize - 1;
+    std::fs::write(cluster.path("offset"), "+1d").unwrap();
+    std::fs::rename(cluster.path("offset"), offset_file(&cluster, leader)).unwrap();
+    let began = std::time::Instant::now();
+    while began.elapsed() < Duration::from_secs(4) {
+        lag_of_a_write(&cluster);
+    }
+    assert!(seconds_left(&cluster, "session") > 5 * 3_600);
 }

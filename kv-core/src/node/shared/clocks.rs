@@ -8,6 +8,9 @@
 //! clock among them keeps it from being ahead. The voters may be few, so they must also be a majority of all recent
 //! readings, and no clock is enough by itself in a cluster of several. Once found, the agreed time moves on by the
 //! monotonic clock, and so outlasts the loss of a voter.
+//!
+//! The monotonic clock can be wrong too, as when a virtual machine resumes on another host. All readings would jump with
+//! it, and so confirm the jump. After a long gap between two steps, the node therefore waits for new readings.
 
 use alloc::vec::Vec;
 use core::time::Duration;
@@ -36,6 +39,8 @@ const AGREEMENT_MS: i64 = 2_000;
 const FAR_MS: u64 = 60_000;
 /// The age up to which a reading counts for a new agreement.
 const FRESH: Duration = Duration::from_secs(3);
+/// A gap between two steps from which the monotonic clock is in doubt, unless heartbeats are that far apart.
+const GAP_MIN: Duration = Duration::from_secs(5);
 
 /// The clocks of the other members, each as its distance from the own monotonic one in milliseconds.
 #[derive(Debug, Default)]
@@ -51,6 +56,8 @@ pub(crate) struct OtherClocks {
     cluster: Option<i64>,
     /// The last jump of the own clock.
     pub(crate) jumped_at: Instant,
+    /// True from a gap until the next reading. The old readings are still the best guess for that long.
+    has_gap: bool,
     told_at: SortedMap<NodeId, Instant>,
     looks_wrong_since: Option<Instant>,
     is_wrong: bool,
@@ -67,11 +74,27 @@ impl Core {
         (self.start.now, self.start.unix_time) = (now, unix_time);
         if unix_time.abs_diff(expected) > Duration::from_millis(AGREEMENT_MS.unsigned_abs()) {
             // The machine may have been suspended, which stops the monotonic clock that all readings rest on.
-            self.other_clocks.heard_at.clear();
-            self.other_clocks.agreed = None;
-            self.other_clocks.jumped_at = now;
-            self.seek_agreement();
+            self.forget_agreement(now);
         }
+    }
+
+    fn forget_agreement(&mut self, jumped_at: Instant) {
+        self.other_clocks.heard_at.clear();
+        self.other_clocks.agreed = None;
+        self.other_clocks.jumped_at = jumped_at;
+        self.seek_agreement();
+    }
+
+    /// Returns whether the time since the step at `before` is too long to trust, and if so, doubts all readings.
+    pub(crate) fn notice_gap(&mut self, before: Instant) -> bool {
+        planted!(MonotonicJumpTrusted, return false);
+        if self.now < before + GAP_MIN.max(self.config.timings.heartbeat * 4) {
+            return false;
+        }
+        self.other_clocks.has_gap = true;
+        self.other_clocks.cluster = None;
+        self.forget_agreement(self.now);
+        true
     }
 
     /// The agreed time, if this process has seen an agreement since its clock last jumped.
@@ -191,7 +214,10 @@ impl Core {
 
     pub(crate) fn on_clock(&mut self, from: NodeId, unix_ms: u64) {
         let offset: i64 = self.offset_of(Duration::from_millis(unix_ms));
-        let OtherClocks { offsets, middle, .. } = &mut self.other_clocks;
+        let OtherClocks { offsets, middle, has_gap, .. } = &mut self.other_clocks;
+        if core::mem::take(has_gap) {
+            offsets.clear();
+        }
         offsets.insert(from, offset);
         offsets.retain(|node, _| self.links.is_empty() || self.links.contains_key(node));
         let mut sorted: Vec<i64> = offsets.values().copied().collect();

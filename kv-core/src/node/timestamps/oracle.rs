@@ -394,6 +394,12 @@ impl Oracle {
         self.raised_at = core.now;
     }
 
+    /// The monotonic clock may have jumped, and the issuer would follow it. A new issuer starts from the bound, once the
+    /// other clocks are known again.
+    pub(crate) fn on_gap(&mut self) {
+        (self.issuer, self.raising) = (None, None);
+    }
+
     /// Ends the work of the oracle, because this node does not lead the meta group any longer.
     pub(crate) fn close(&mut self, core: &mut Core) {
         (self.issuer, self.raising) = (None, None);

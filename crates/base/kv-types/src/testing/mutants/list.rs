@@ -840,4 +840,6 @@ declare_mutants! {
     StreamEntriesExempt = "stream-entries-exempt",
     /// Redis `SELECT` creates a keyspace that inherits the tables of a dropped one.
     SelectSkipsVacate = "select-skips-vacate",
+    /// Cluster time follows a jump of the meta leader's monotonic clock.
+    MonotonicJumpTrusted = "monotonic-jump-trusted",
 }
