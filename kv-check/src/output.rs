@@ -1,8 +1,8 @@
 //! Output of the findings.
 
 use std::fs::{self, File};
-use std::io::{self, BufWriter, Write};
-use std::path::Path;
+use std::io::{self, BufWriter, Read as _, Write};
+use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
 use kv_check::report::printable;
@@ -38,15 +38,39 @@ pub(crate) fn clash(arguments: &Arguments, merged: Option<&Merged>) -> Option<St
         let text = "--report and --witness describe one history; check each file with a command of its own";
         return page.or(witness).map(|_| text.to_owned());
     }
+    let histories: &[PathBuf] = merged.map_or(&arguments.histories, |merged| &merged.paths);
     let mut pairs = vec![("order", witness, "page", page)];
-    for history in merged.map_or(&arguments.histories, |merged| &merged.paths) {
+    for history in histories {
         pairs.push(("page", page, "history", Some(history)));
         pairs.push(("order", witness, "history", Some(history)));
     }
-    pairs.into_iter().find_map(|(one, path, other, other_path)| {
+    let clash = pairs.into_iter().find_map(|(one, path, other, other_path)| {
         let path = path.filter(|path| other_path.is_some_and(|other| is_same_file(path, other)))?;
         Some(format!("{}: the {one} would overwrite the {other}", path.display()))
+    });
+    clash.or_else(|| {
+        let path = page.into_iter().chain(witness).find(|path| seems_to_be_a_history(path, histories))?;
+        Some(format!(
+            "{}: the output would overwrite what seems to be another history; name another file, or delete this one",
+            path.display()
+        ))
     })
+}
+
+/// In `--report *.jsonl`, the shell makes the first history the name of the output.
+fn seems_to_be_a_history(path: &Path, histories: &[PathBuf]) -> bool {
+    const HEAD_BYTES_MAX: u64 = 64 * 1024;
+    let has_their_extension =
+        histories.iter().any(|history| history.extension() == path.extension());
+    if !has_their_extension || !path.is_file() {
+        return false;
+    }
+    let mut head: Vec<u8> = Vec::new();
+    // Writing reports the error of a file that is not accessible.
+    _ = File::open(path).and_then(|file| file.take(HEAD_BYTES_MAX).read_to_end(&mut head));
+    let head = String::from_utf8_lossy(&head);
+    let is_earlier_output = head.starts_with("<!") || head.contains(r#","position":0,"#);
+    !head.is_empty() && !is_earlier_output
 }
 
 /// Returns true if two paths are the same, if it is not that of a device.

@@ -5,7 +5,7 @@ use std::thread;
 use std::time::Duration;
 
 use anyhow::Context;
-use kv_check::{ParseError, Reading, Recording, Stop, Verdict};
+use kv_check::{Finding, ParseError, Reading, Recording, Stop, Verdict};
 use kv_text::TextError;
 
 use crate::args::{Arguments, Exit};
@@ -79,6 +79,11 @@ pub(crate) fn check(
     else {
         return Ok(Exit::Model);
     };
+    if arguments.level.is_some() && matches!(finding, Finding::Keys(_) | Finding::Objects(_)) {
+        output::warn(&format!(
+            "{name}: warning: --level applies only to transactions, so this history is checked for linearizability"
+        ));
+    }
     if finding.verdict() == Verdict::Unknown && options.stop.has_reached_memory_limit() {
         recording.add_doubt(format!(
             "a search reached the memory limit of {}; raise --memory",

@@ -174,6 +174,16 @@ fn no_file_is_written_over_the_history_or_over_another_one() {
         expect(&[option, &same, &history], "", 2, "would overwrite the history");
     }
     assert_eq!(std::fs::read_to_string(&history).unwrap(), GOOD);
+    // As in `--report *.jsonl`.
+    let other = name("other.jsonl");
+    std::fs::write(&other, bad()).unwrap();
+    for option in ["--witness", "--report"] {
+        expect(&[option, &other, &history], "", 2, "seems to be another history");
+    }
+    assert_eq!(std::fs::read_to_string(&other).unwrap(), bad());
+    for _ in 0..2 {
+        expect(&["--witness", &name("order.jsonl"), &history], "", 0, "holds");
+    }
     let both = ["--witness", &page, "--report", &page, &history];
     expect(&both, "", 2, "would overwrite the page");
     std::fs::write(&page, "").unwrap();

@@ -189,3 +189,30 @@ fn a_client_is_one_session_and_keys_start_empty() {
     expect(&arguments, &[first, second, read].join("\n"), 1, "VIOLATED");
     expect(&["-"], &txn([1, 2], r#"["r","x",9]"#, ""), 1, "garbage-read");
 }
+
+#[test]
+fn error_code_zero_is_a_success() {
+    let history = |code: u32| {
+        let put = r#"{"client":0,"start":1,"end":2,"op":"put","input":1}"#;
+        let stale_get =
+            format!(r#"{{"client":1,"start":3,"end":4,"op":"get","output":null,"error":{code}}}"#);
+        format!("{put}\n{stale_get}\n")
+    };
+    expect(&["-"], &history(0), 1, "violat");
+    expect(&["-"], &history(110), 0, "holds");
+}
+
+#[test]
+fn the_initial_value_is_written_like_a_value_of_the_history() {
+    let read =
+        |output: &str| format!(r#"{{"client":0,"start":1,"end":2,"op":"get","output":{output}}}"#);
+    for (initial, output) in [
+        ("null", "null"),
+        (r#""abc""#, r#""abc""#),
+        ("abc", r#""abc""#),
+        (r#""null""#, r#""null""#),
+    ] {
+        expect(&["--initial", initial, "-"], &read(output), 0, "holds");
+    }
+    expect(&["--initial", "null", "-"], &read(r#""abc""#), 1, "violat");
+}

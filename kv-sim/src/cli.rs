@@ -351,6 +351,13 @@ fn run_one<P: Protocol>(
     let outputs: Vec<(&str, &Path)> =
         outputs.iter().filter_map(|(flag, file)| Some((*flag, file.as_deref()?))).collect();
     refuse_overwriting(&path, &outputs)?;
+    outputs.iter().try_for_each(|(flag, file)| refuse_scenario_file(flag, file))?;
+    for name in undrawn_faults(&loaded) {
+        _ = writeln!(
+            err,
+            "warning: `faults.{name}` starts no fault, because `[script]` lists all faults of the run; add a step to `timeline` instead"
+        );
+    }
     if let Some(id) = &arguments.mutant {
         let rest =
             format!("--seed {} {} --mutant {id}", arguments.seed.unwrap_or(0), path.display());
@@ -422,6 +429,40 @@ fn refuse_overwriting(scenario: &Path, outputs: &[(&str, &Path)]) -> Result<(), 
     Ok(())
 }
 
+/// In `--junit *.toml`, the shell makes the first scenario the name of the output.
+fn refuse_scenario_file(flag: &str, file: &Path) -> Result<(), CliError> {
+    if file.is_file() && file.extension().is_some_and(|extension| extension == "toml") {
+        return Err(CliError::Usage(format!(
+            "{flag} would overwrite the scenario {}; name another file",
+            file.display()
+        )));
+    }
+    Ok(())
+}
+
+/// The tables of random faults that a script leaves without effect.
+fn undrawn_faults(loaded: &Loaded) -> Vec<String> {
+    let Some(script) = loaded.scenario.script.as_ref().and_then(|replay| replay.script.as_ref())
+    else {
+        return Vec::new();
+    };
+    let file: toml::Table = loaded.text.parse().unwrap_or_default();
+    let tables = file.get("faults").and_then(toml::Value::as_table).into_iter().flatten();
+    let random = tables.filter(|(_, table)| table.get("interval_seconds").is_some());
+    let is_scripted =
+        |name: &String| script.faults.iter().any(|fault| fault.kind.to_string() == *name);
+    random.map(|(name, _)| name.clone()).filter(|name| !is_scripted(name)).collect()
+}
+
+/// Copies a file that nobody asked to overwrite, and that may have been edited, to the first free `FILE.N`.
+fn back_up(file: &Path, out: &mut dyn Write) -> io::Result<()> {
+    let mut candidates =
+        (1_u64..).map(|number| PathBuf::from(format!("{}.{number}", file.display())));
+    let copy: PathBuf = candidates.find(|path| !path.exists()).expect("the candidates never end");
+    std::fs::copy(file, &copy)?;
+    writeln!(out, "copied      the existing {} to {}", file.display(), copy.display())
+}
+
 fn world(scenario: &Scenario) -> String {
     let servers = scenario.cluster.nodes + scenario.cluster.spares;
     let sizes = format!("{servers} servers, {} clients", scenario.client_count());
@@ -475,6 +516,7 @@ fn run_sweep<P: Protocol>(
     out: &mut dyn Write,
     err: &mut dyn Write,
 ) -> Result<Exit, CliError> {
+    arguments.junit.iter().try_for_each(|file| refuse_scenario_file("--junit", file))?;
     let all: Range<u64> = arguments.seeds.clone().unwrap_or(0..SEED_LIMIT);
     let seeds: Range<u64> = part_of(&all, arguments.part.unwrap_or((1, 1)));
     if seeds.is_empty() {
@@ -525,6 +567,9 @@ fn run_shrink<P: Protocol>(
     let named = || format!("{}-{seed}.toml", path.file_stem().unwrap_or_default().display()).into();
     let file: PathBuf = arguments.out.clone().unwrap_or_else(named);
     refuse_overwriting(path, &[("--out", &file)])?;
+    if arguments.out.is_none() && file.is_file() {
+        back_up(&file, out)?;
+    }
     let shrink = Shrink {
         job: &Job::new(program, &loaded, *seed, mutant),
         check: arguments.check.as_deref(),

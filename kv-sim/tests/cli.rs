@@ -250,6 +250,12 @@ fn an_output_never_overwrites_the_scenario_or_another_output() {
         assert_eq!(typed.exit, Exit::Usage, "{}", typed.out);
         assert!(typed.err.contains("would overwrite"), "{}", typed.err);
     }
+    // As in `--report *.toml`.
+    let other: String = path("happy.toml");
+    for start in [&["--seed", "1", "--report"][..], &["sweep", "--seeds", "0..1", "--junit"]] {
+        let typed = kv_sim(&[start, &[&scenario, &other]].concat());
+        assert_eq!(typed.exit, Exit::Usage, "{}", typed.out);
+    }
     assert_eq!(std::fs::read_to_string(&scenario).unwrap(), text);
     assert!(!Path::new(&same).exists());
 }

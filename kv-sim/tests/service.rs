@@ -65,6 +65,27 @@ fn a_baseline_without_successes_cannot_be_evaluated() {
 }
 
 #[test]
+fn a_stall_that_spans_a_window_shorter_than_its_limit_cannot_be_evaluated() {
+    let goals: &str = "goals.window = [{ from_seconds = 9, to_seconds = 11, stall_max_ms = 3000 }]";
+    assert_eq!(check(&report(&format!("{PACED}{OUTAGE}{goals}")), "goals")[0], "invalid");
+}
+
+#[test]
+fn a_sync_fails_on_each_of_several_targets() {
+    let step: &str = "timeline = [{ start_seconds = 5, duration_seconds = 2, fault = 'failed-sync', target = 'all' }]";
+    let (_, printed) = kv_sim(&["--seed", "1"], &format!("{PACED}{step}"));
+    assert!(printed.contains("failed-sync 3"), "{printed}");
+}
+
+#[test]
+fn a_random_fault_that_a_script_overrides_is_reported() {
+    let script: &str =
+        "faults.partition.interval_seconds = 2\nscript = { check = 'durability', faults = [] }";
+    let (_, printed) = kv_sim(&["--seed", "1"], &format!("{PACED}{script}"));
+    assert!(printed.contains("`faults.partition` starts no fault"), "{printed}");
+}
+
+#[test]
 fn regions_and_capacity_limits_add_latency() {
     for (setting, expected) in [
         ("", 1.0..20.0),

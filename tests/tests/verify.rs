@@ -163,7 +163,7 @@ fn a_test_without_permissions_is_no_pass() {
     let why = "0 of them writes (--min-ok is 1); last error:";
     check_inconclusive(url, &["--workload", "register", "--min-ok", "1"], why);
 
-    // Without MULTI there is no verdict, and no old one is left.
+    // Without MULTI there is no verdict, and the old one is set aside.
     assert_eq!(Connection::to(redis.port).say("ACL SETUSER default -multi"), "OK");
     let stale: PathBuf = directory.path().join("transactions.html");
     fs::write(&stale, "holds").unwrap();
@@ -173,6 +173,10 @@ fn a_test_without_permissions_is_no_pass() {
         "{output:?}"
     );
     assert!(!stale.exists());
+    assert_eq!(
+        fs::read_to_string(directory.path().join("earlier-1/transactions.html")).unwrap(),
+        "holds"
+    );
 }
 
 #[test]

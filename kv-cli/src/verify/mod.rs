@@ -7,7 +7,7 @@ mod report;
 mod service;
 mod target;
 
-use std::fs::{self, File};
+use std::fs;
 use std::hash::{BuildHasher as _, RandomState};
 use std::io::{self, IsTerminal as _, Write};
 use std::path::{Path, PathBuf};
@@ -166,16 +166,29 @@ pub(crate) fn run(
     }
 }
 
-/// Fails before the test, not after it, if its files cannot be written. No file of an earlier test remains either.
+/// Fails before the test, not after it, if its files cannot be written.
 fn prepare_directory(directory: &Path) -> Result<(), Failure> {
-    report::FILES.iter().map(|name| directory.join(name)).try_for_each(|path| {
-        fs::create_dir_all(directory)
-            .and_then(|()| File::create(&path))
-            .and_then(|_| fs::remove_file(&path))
-            .map_err(|error| {
-                Failure::Usage(format!("cannot write {}: {error}", notation::path(&path)))
-            })
-    })
+    fs::create_dir_all(directory)
+        .and_then(|()| tempfile::tempfile_in(directory))
+        .and_then(|_| set_aside_results(directory))
+        .map_err(|error| {
+            Failure::Usage(format!("cannot write {}: {error}", notation::path(directory)))
+        })
+}
+
+/// Moves the files of an earlier test to a new subdirectory. They must not pass for the results of this one, but may be
+/// the only evidence of a violation.
+fn set_aside_results(directory: &Path) -> io::Result<()> {
+    let names: Vec<&str> =
+        report::FILES.into_iter().filter(|name| directory.join(name).exists()).collect();
+    if names.is_empty() {
+        return Ok(());
+    }
+    let mut candidates = (1_u64..).map(|number| directory.join(format!("earlier-{number}")));
+    let earlier: PathBuf =
+        candidates.find(|path| !path.exists()).expect("the candidates never end");
+    fs::create_dir(&earlier)?;
+    names.iter().try_for_each(|name| fs::rename(directory.join(name), earlier.join(name)))
 }
 
 /// A violation may never happen again, so its evidence is saved even if nobody has asked for it.

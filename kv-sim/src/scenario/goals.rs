@@ -51,6 +51,10 @@ impl Metric {
         matches!(self, Self::Throughput | Self::Ratio)
     }
 
+    fn is_stall(self) -> bool {
+        matches!(self, Self::Stall | Self::WriteStall)
+    }
+
     fn bound(self) -> &'static str {
         if self.is_minimum() { "at least" } else { "at most" }
     }
@@ -198,8 +202,9 @@ impl Goals {
             self.baseline.as_ref().map_or(0.0, |period| log.during(period).throughput);
         let [mut met, mut missed, mut undecided]: [Vec<String>; 3] = Default::default();
         for window in &self.windows {
-            let service: Service =
-                log.during(&window.period.clone().unwrap_or_else(|| log.whole_run()));
+            let measured: Range<u64> = window.period.clone().unwrap_or_else(|| log.whole_run());
+            let service: Service = log.during(&measured);
+            let length_ms: f64 = measured.end.saturating_sub(measured.start) as f64 / 1e6;
             let period: String = window.name();
             for &(metric, limit) in &window.limits {
                 let (key, name, unit) = metric.labels();
@@ -210,6 +215,10 @@ impl Goals {
                     Ok(f64::INFINITY) => {
                         missed.push(format!("{period}: no {name}, because no operation succeeded"))
                     }
+                    // A stall is measured only inside the window, so this one may be of any length.
+                    Ok(value) if metric.is_stall() && (length_ms..=limit).contains(&value) => undecided.push(format!(
+                        "{period}: cannot evaluate `{key}`: the stall spans the whole window; widen the window"
+                    )),
                     Ok(value) => {
                         let is_met: bool =
                             if metric.is_minimum() { value >= limit } else { value <= limit };

@@ -153,7 +153,10 @@ impl<S: System> Driver<'_, S> {
         if step.fault == TimelineFault::Wipe && targets.len() > 1 && step.stagger.is_none() {
             return None;
         }
-        if let (Some(stagger), None) = (step.stagger, firing.turn) {
+        // Servers rarely sync at the same moment, so each one waits for its own next sync.
+        let has_several_syncs = step.fault == TimelineFault::FailedSync && targets.len() > 1;
+        let stagger: Option<u64> = step.stagger.or_else(|| has_several_syncs.then_some(0));
+        if let (Some(stagger), None) = (stagger, firing.turn) {
             for (index, target) in (0..).zip(&targets) {
                 let due: u64 = self.now + index * stagger;
                 self.schedule_firing(Firing { due, turn: Some(*target), ..*firing });

@@ -282,7 +282,10 @@ fn keys(steps: &[Step<'_>], initial: Option<&str>, account: &mut Account) -> His
         }
     }
     account.remarks.timeline.renumber(&positions);
-    let initial = initial.map(|it| if has_types { text(&of_cell(it)) } else { it.to_owned() });
+    // The option is written like a value of the history, but a string needs no quotes.
+    let initial = initial.filter(|value| *value != "null").map(|value| {
+        if has_types || value.starts_with('"') { text(&of_cell(value)) } else { value.to_owned() }
+    });
     json_lines::starting_with(history, initial.as_deref(), account)
 }
 

@@ -129,8 +129,10 @@ impl Values {
     }
 
     fn status(&mut self, has_end: bool) -> Result<Status, String> {
-        let has_error =
-            self.word(Field::Error).is_some_and(|error| !error.eq_ignore_ascii_case("false"));
+        // In C and in many protocols, error code 0 means success.
+        let has_error = self
+            .word(Field::Error)
+            .is_some_and(|error| !error.eq_ignore_ascii_case("false") && error != "0");
         let status = self.word(Field::Status).map(|status| status.to_ascii_lowercase());
         match status.as_deref() {
             Some("ok" | "success") if has_error => {
