@@ -358,3 +358,21 @@ fn single_copies_are_told_and_not_given_up() {
     cluster.wait_until_ready();
     check(&cluster, rest, "remove-node 2", 0, &["n2 is no longer a member"]);
 }
+
+#[test]
+fn fewer_replicas_never_leave_a_shard_on_dead_nodes() {
+    let mut cluster = Cluster::builder(5).options(&["--shards", "8"]).start();
+    let set_replicas =
+        |cluster: &Cluster| cluster.kv("cluster set-replicas 3 --no-wait --timeout 30");
+    let write_all = |cluster: &Cluster| {
+        (0..40).for_each(|key| _ = cluster.client().put(key.to_string(), "v").unwrap())
+    };
+    // These nodes count as reachable for a moment, so the change is probably accepted. The moves must then wait.
+    (3..5).for_each(|at| cluster.kill(at));
+    _ = set_replicas(&cluster).output();
+    thread::sleep(kv_core::node::REACHABLE_WITHIN * 2);
+    write_all(&cluster);
+    if cluster.client().map().unwrap().map.replica_count == 5 {
+        set_replicas(&cluster).exits(2).says("n4, n5 unreachable");
+    }
+}

@@ -73,6 +73,7 @@ pub(crate) fn on_request(
         }
         AdminRequest::Upgrade => return Some(upgrade.begin(core)),
         AdminRequest::SetReplicas { count } => check_replicas(count)
+            .and_then(|()| check_replica_moves(core, count))
             .and_then(|()| propose_members(core, reply_to, MetaCommand::SetReplicas { count })),
     };
     proposed.err().map(ClientReply::Refused)
@@ -156,8 +157,20 @@ fn check_members(core: &Core, change: Change, force: bool) -> Result<(), Refusal
     }
 }
 
+/// As meta leader: rejects a replication factor whose moves could not finish until some nodes return.
+fn check_replica_moves(core: &Core, count: u32) -> Result<(), Refusal> {
+    let is_change = |map: &&ClusterMap| core.is_meta_leader() && map.replica_count != count;
+    let Some(map) = core.map.as_ref().filter(is_change) else { return Ok(()) };
+    let moves = plan::plan_replica_count(map, core.zones(), count);
+    let Some(risk) = risk_of(map, &moves, &reachable(core)) else { return Ok(()) };
+    let text = format!(
+        "{risk}; start those nodes or remove them before you change the replication factor"
+    );
+    Err(Refusal::last(Refusal::WRONG_REPLICAS, text))
+}
+
 /// The nodes from which this one has heard lately, and this node itself.
-fn reachable(core: &Core) -> BTreeSet<NodeId> {
+pub(super) fn reachable(core: &Core) -> BTreeSet<NodeId> {
     let is_heard = |link: &Link| link.heard_at.is_some_and(|at| core.now <= at + REACHABLE_WITHIN);
     let heard = core.links.iter().filter(|(_, link)| is_heard(link)).map(|(node, _)| *node);
     heard.chain([core.config.id]).collect()

@@ -12,6 +12,7 @@ use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 use core::time::Duration;
 
+use super::admin::reachable;
 use super::slowness::Slowness;
 use super::slowness::watchdog::Watchdog;
 use super::spreading::Spreading;
@@ -55,7 +56,7 @@ impl Moves {
     }
 
     fn advance_shard(&mut self, core: &mut Core, entry: &ShardEntry) {
-        let shard = entry.shard;
+        let (shard, reachable) = (entry.shard, reachable(core));
         let Some(replica) = core.replicas.get_mut(&shard) else { return };
         if !replica.group.is_configuration_committed() {
             return;
@@ -75,6 +76,9 @@ impl Moves {
             replica.group.propose_same(core.now)
         } else if newcomers != configuration.learners && !newcomers.is_empty() {
             replica.group.propose_change(core.now, configuration.voters, newcomers)
+        } else if 2 * voters.intersection(&reachable).count() <= voters.len() {
+            // The joint configuration needs a majority of the new voters, and cannot be taken back without one.
+            return;
         } else {
             replica.group.propose_change(core.now, voters, BTreeSet::new())
         };

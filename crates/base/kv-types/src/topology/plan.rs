@@ -108,10 +108,21 @@ pub fn plan_with_zones(
         Change::Remove { id } => remove_member(&mut map, zones, id)?,
         Change::Replace { old, new } => replace_member(&mut map, zones, old, new)?,
     }
+    Ok(moves_of(map))
+}
+
+/// The moves that a new replication factor needs.
+pub fn plan_replica_count(map: &ClusterMap, zones: &Zones, count: u32) -> Vec<Move> {
+    let mut map = ClusterMap { replica_count: count, ..map.clone() };
+    choose_goals(&mut map, &mut zones.clone(), None);
+    moves_of(map)
+}
+
+fn moves_of(map: ClusterMap) -> Vec<Move> {
     let unsettled = map.shards.into_iter().filter(|entry| !entry.is_settled_on(&entry.goal));
     let to_move =
         |entry: ShardEntry| Move { shard: entry.shard, from: entry.voters, to: entry.goal };
-    Ok(unsettled.map(to_move).collect())
+    unsettled.map(to_move).collect()
 }
 
 /// Asks the ring for the goal of every shard, after the members have changed. `replacement` names a
