@@ -231,3 +231,21 @@ fn a_node_that_moves_is_back_while_its_name_leads_to_the_old_place() {
     nodes[2] = start(2, 3);
     wait_until_led(3);
 }
+
+#[test]
+fn a_founder_with_the_directory_of_another_replaces_nobody() {
+    let mut cluster = Cluster::builder(3).prepare();
+    (0..3).for_each(|at| start(&mut cluster, at));
+    cluster.wait_until_ready();
+    (1..3).for_each(|at| cluster.stop(at));
+    let (second, third, aside) = (cluster.data_dir(1), cluster.data_dir(2), cluster.path("aside"));
+    for (from, to) in [(&second, &aside), (&third, &second), (&aside, &third)] {
+        fs::rename(from, to).unwrap();
+    }
+    // The directory of n3 now runs at the address of n2, which is down.
+    start(&mut cluster, 1);
+    cluster.client().put("key", "value").unwrap();
+    std::thread::sleep(Duration::from_secs(8));
+    let map = cluster.client().map().unwrap().map;
+    assert_eq!(map.active().count(), 3, "{:?}", map.members);
+}

@@ -30,6 +30,11 @@ impl Place {
     }
 
     pub(crate) fn was_held_by(self, member: &Member) -> bool {
-        Some(member.id) == self.founder || member.incarnation.0 >> 32 == u64::from(self.mark)
+        Some(member.id) == self.founder || self.has_created(member.incarnation)
+    }
+
+    /// Returns whether the directory with this incarnation was created at this place.
+    pub(crate) fn has_created(self, incarnation: Incarnation) -> bool {
+        incarnation.0 >> 32 == u64::from(self.mark)
     }
 }

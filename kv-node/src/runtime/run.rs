@@ -25,6 +25,7 @@ use crate::bootstrap::discovery::Discovery;
 use crate::bootstrap::foreign_peers::ForeignPeers;
 use crate::bootstrap::founders;
 use crate::bootstrap::join::Joiner;
+use crate::bootstrap::place::Place;
 use crate::config::args::StartArgs;
 use crate::config::settings::Settings;
 use crate::disk;
@@ -337,7 +338,11 @@ impl BoundNode {
             maps: map_sender,
         };
         let me: NodeId = recovered.identity.node;
-        if let Some(place) = settings.place.filter(|it| it.founder != Some(me)) {
+        // A directory that was moved here from another node replaces nobody.
+        let is_successor = |place: &Place| {
+            place.founder != Some(me) && place.has_created(recovered.identity.incarnation)
+        };
+        if let Some(place) = settings.place.filter(is_successor) {
             tokio::spawn(founders::succeed(
                 place,
                 me,
