@@ -159,3 +159,22 @@ fn a_cluster_with_authentication_is_served_only_with_the_token_of_this_run() {
         assert_eq!(copy.metadata().unwrap().permissions().mode() & 0o077, 0);
     }
 }
+
+#[test]
+fn salvaged_data_is_dated_at_its_last_write_and_stays_out_of_the_backup_directory() {
+    let mut lost = Cluster::start(1);
+    lost.kv("backup backups").succeeds();
+    let last_write = lost.client().put("key", "value").unwrap();
+    lost.kill(0);
+    let killed_at = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).unwrap();
+    std::thread::sleep(std::time::Duration::from_secs(4));
+    let (port, mut command) = (ports::free(1)[0].to_string(), build::kv_node());
+    command.args(["salvage", "--port", &port, "--data-dir"]).arg(lost.data_dir(0));
+    let process = Process::start_with_output(command, &lost.path("salvage.log"));
+    wait::until("the command", || process.log().contains("kvb").then_some(()));
+    let address = format!("127.0.0.1:{port}");
+    lost.kv("backup backups").env("KV_ENDPOINTS", &address).exits(2).says("salvaged.kvb");
+    let dated = Client::connect(vec![address]).unwrap().begin_read_only().unwrap().timestamp();
+    // Timestamps may be a little ahead of the clock.
+    assert!(last_write <= dated && u128::from(dated.millis()) < killed_at.as_millis() + 3_500);
+}

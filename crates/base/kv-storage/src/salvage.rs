@@ -34,6 +34,8 @@ pub struct Salvage {
     access: Arc<Access>,
     /// The moment of all reads: behind every write.
     at: Timestamp,
+    /// The last write that this copy has, unless its format version does not record that.
+    last_write: Option<Timestamp>,
     /// True if any shard has types, and so anything that expires.
     is_typed: bool,
     /// The shards of which this copy has nothing.
@@ -66,6 +68,7 @@ impl Salvage {
             schema: Arc::default(),
             access: Access::first(true).into(),
             at: now,
+            last_write: None,
             is_typed: false,
             missing,
             settled_counts: [0; 2],
@@ -128,6 +131,8 @@ impl Salvage {
         };
         if let Some(summary) = summary {
             (self.at, self.is_typed) = (self.at.max(summary.newest), true);
+            self.last_write =
+                self.last_write.max(Some(summary.newest).filter(|newest| newest.0 > 0));
             if summary.catalog.version > self.catalog.version {
                 self.catalog = summary.catalog;
             }
@@ -190,7 +195,8 @@ impl Salvage {
             ClientRequest::Map => {
                 ClientReply::Map(MapView { map: self.map.clone(), leaders: Vec::new() })
             }
-            ClientRequest::Timestamp => ClientReply::Timestamp(self.at),
+            // This dates a backup. With the current time, stale data would pass for the newest.
+            ClientRequest::Timestamp => ClientReply::Timestamp(self.last_write.unwrap_or(self.at)),
             ClientRequest::Time => ClientReply::Time(ClusterTime::of_timestamp(self.at).into()),
             // The client then asks for each key alone.
             ClientRequest::ReadMany { .. } => {

@@ -97,6 +97,17 @@ fn take_into(
     let storage: &dyn Storage = &*storage(path)?;
     let (cluster, id) = (session.cluster(), session.client.map()?.map.cluster);
     let target = Target::of(storage, path, id, args.full || args.at.is_some())?;
+    if matches!(&target, Target::Directory(_, _, shelf) if !shelf.backups.is_empty())
+        && is_salvage(session)?
+    {
+        return Err(Failure::Mistyped {
+            what: format!(
+                "salvaged data is no consistent snapshot, and must not mix with the backups in {}",
+                notation::path(path)
+            ),
+            next: Some("Save it to a file of its own, such as salvaged.kvb.".into()),
+        });
+    }
     if session.keyspace_name() != kv_types::keyspace::DEFAULT_NAME {
         let name: &str = session.keyspace_name();
         let advice: &str = "use 'kv export' for one keyspace";
@@ -144,6 +155,23 @@ fn take_into(
     };
     session.client.wait(backup.end());
     result
+}
+
+/// `kv-node salvage` knows no leaders, and unlike a node of any release it rejects a request for its status.
+fn is_salvage(session: &Session) -> Result<bool, Failure> {
+    let view = session.client.map()?;
+    let Some(member) = view.map.members.first().filter(|_| view.leaders.is_empty()) else {
+        return Ok(false);
+    };
+    let status =
+        session.client.with_deadline(std::time::Duration::from_secs(1)).status(&member.address.0);
+    Ok(matches!(
+        status,
+        Err(kv_client::ClientError::Call {
+            call: kv_client::CallError::Refused(kv_client::Refusal::InvalidStep { .. }),
+            ..
+        })
+    ))
 }
 
 fn write(
