@@ -72,7 +72,7 @@ pub(crate) struct RestoreArgs {
     /// other clients.
     #[arg(long)]
     pub(crate) resume: bool,
-    /// Write the backup over the existing keys, even if they are newer. Keys and elements that it lacks stay.
+    /// Replace existing keys with those of the backup, even if they are newer. Keys that it lacks stay.
     #[arg(long, requires = "resume", conflicts_with_all = ["follow", "promote"])]
     pub(crate) overwrite: bool,
     /// Cancel an unfinished restore or a standby, and let clients write again. The keys stay, and may be incomplete.

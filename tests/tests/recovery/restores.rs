@@ -37,6 +37,22 @@ fn resume_never_overwrites_or_merges_other_data() {
 }
 
 #[test]
+fn overwriting_replaces_each_key_whole() {
+    let cluster = small();
+    let mut redis = cluster.redis(0);
+    let say_all = |redis: &mut kv_tests::redis::Connection, lines: &[&str]| {
+        lines.iter().for_each(|line| _ = redis.say(line))
+    };
+    say_all(&mut redis, &["XADD stream 1-1 a b", "HSET hash a 1", "SADD set a"]);
+    let saved = cluster.kv("export").succeeds().stdout;
+    cluster.kv("backup all.kvb").succeeds();
+    say_all(&mut redis, &["XADD stream 2-1 c d", "EXPIRE hash 1000", "SADD set b", "SET new 1"]);
+    cluster.kv("restore all.kvb --resume --overwrite").succeeds();
+    assert_eq!(redis.say("DEL new"), "1");
+    assert_eq!(cluster.kv("export").succeeds().stdout, saved);
+}
+
+#[test]
 fn a_backup_of_a_past_moment_restores_although_its_keys_violate_a_later_index() {
     let (source, target) = (small(), small());
     script(&source, "hash set u/1 mail a\nhash set u/2 mail a\n");

@@ -81,3 +81,41 @@ fn a_dry_run_checks_the_permission_that_a_unique_index_needs() {
     );
     fails(cluster.kv("import rows.jsonl --dry-run").env("KV_TOKEN", token), "needs read");
 }
+
+#[test]
+fn a_restore_lets_nobody_in_whom_the_operator_did_not_expect() {
+    let (staging, production) = (secured(1, &[]), secured(1, &[]));
+    staging.as_root("kv user add dev --role reader --no-password; kv backup all.kvb");
+    let restore = format!("kv restore {} --user root", staging.path("all.kvb").display());
+    production.as_root("kv keyspace create payroll; kv put salary 100 --keyspace payroll");
+    fails(production.script(&restore), "user 'dev' of the backup could read keyspace 'payroll'");
+
+    staging.as_root("kv user remove dev");
+    fails(staging.script(&restore), "user 'dev' was removed after the backup");
+    staging.as_root(&format!("{restore} --allow-wider-access"));
+
+    production.as_root("kv keyspace create public");
+    production.add_user("guest", Some((Right::Read, "public", "")));
+    production.as_root("kv backup own.kvb");
+    let into_public = "kv restore own.kvb --only payroll --into public --user root";
+    fails(production.script(into_public), "role 'of-guest' has read on keyspace 'public'");
+}
+
+#[test]
+fn only_administrators_can_read_the_saved_users_of_a_standby() {
+    let backups = tempfile::tempdir().unwrap();
+    let path = backups.path().to_str().unwrap();
+    let (source, standby) =
+        (secured(1, &["--backup-to", path, "--backup-continuous"]), secured(1, &[]));
+    source.as_root("until kv cluster status | grep -q 'newest backup is'; do sleep 0.2; done");
+    let token = standby.as_root("kv user add ann --role reader --no-password >/dev/null; kv user add-token ann laptop 2>/dev/null");
+    standby.as_root(&format!(
+        "kv restore {path} --follow >follow.log 2>&1 & until grep -q 'standby is at' follow.log; do kill -0 $!; sleep 0.2; done
+        kill $!; kv get headers --keyspace kv.restore >/dev/null"
+    ));
+    for command in ["get headers", "scan", "keys"] {
+        let run =
+            standby.kv(&format!("--keyspace kv.restore {command}")).env("KV_TOKEN", token.trim());
+        fails(run, "permission denied");
+    }
+}

@@ -4,10 +4,11 @@
 //! applications out, or expose the restored data, so the operator is told beforehand.
 
 use kv_router::{Answer, Call};
-use kv_task::Handle;
-use kv_types::access::{ALL_KEYSPACES, ANONYMOUS, Access, Grant, Login, User};
+use kv_task::{Handle, answer, catalog};
+use kv_types::access::{ALL_KEYSPACES, ANONYMOUS, Access, Grant, Login, Right, User};
+use kv_types::op::KeyRange;
 
-use crate::cluster::if_known;
+use crate::cluster::{Cluster, Sizes, if_known};
 use crate::{Error, Header, Plan};
 
 /// The differences, as sentences.
@@ -54,13 +55,15 @@ impl PermissionChanges {
         };
         if plan.users.is_some() {
             changes.compare_all(&saved, &current);
+            let is_source = answer::map(store.call(Call::Map).await?).map.cluster == header.cluster;
+            let others = other_keyspaces_with_keys(store, plan).await?;
+            changes.compare_added_users([&saved, &current], is_source, &others);
             return Ok(changes);
         }
         for old in &header.keyspaces {
             let Some(new) = plan.spaces.get(&old.id) else { continue };
             for (role, grants) in &saved.roles {
                 let present: &[Grant] = current.roles.get(role).map_or(&[], Vec::as_slice);
-                // The grants of the cluster's own roles are its administrator's choice; only exposure to all is not.
                 let [before, after] =
                     [(&grants[..], &old.name), (present, &new.name)].map(|(grants, name)| {
                         let there = grants
@@ -73,7 +76,9 @@ impl PermissionChanges {
                             })
                             .collect::<Vec<Grant>>()
                     });
-                changes.compare_role(role, [&before, &after], role == ANONYMOUS);
+                let is_used = role == ANONYMOUS
+                    || current.users.values().any(|user| user.roles.contains(role));
+                changes.compare_role(role, [&before, &after], is_used);
             }
         }
         Ok(changes)
@@ -127,6 +132,40 @@ impl PermissionChanges {
         }
     }
 
+    /// Finds the users that the restore would add although they were removed, or who could read `other_keyspaces`.
+    fn compare_added_users(
+        &mut self,
+        [saved, current]: [&Access; 2],
+        is_source: bool,
+        other_keyspaces: &[String],
+    ) {
+        let grants_of = |role: &str| {
+            current.roles.get(role).or_else(|| saved.roles.get(role)).into_iter().flatten()
+        };
+        let is_public = |keyspace: &str| {
+            grants_of(ANONYMOUS).any(|grant| grant.includes(Right::Read, keyspace, b""))
+        };
+        for user in saved.users.values().filter(|user| current.named(&user.name).is_none()) {
+            let name = &user.name;
+            if is_source {
+                self.wider.push(format!(
+                    "user '{name}' was removed after the backup, and would be added again"
+                ));
+                continue;
+            }
+            let grants: Vec<&Grant> = user.roles.iter().flat_map(|role| grants_of(role)).collect();
+            let can_read = |keyspace: &&String| {
+                !is_public(keyspace)
+                    && grants
+                        .iter()
+                        .any(|grant| grant.includes(Right::Read, keyspace, &grant.prefix))
+            };
+            if let Some(keyspace) = other_keyspaces.iter().find(can_read) {
+                self.wider.push(format!("user '{name}' of the backup could read keyspace '{keyspace}', which is not in the backup"));
+            }
+        }
+    }
+
     fn compare_role(&mut self, role: &str, [before, after]: [&[Grant]; 2], is_used: bool) {
         beyond(after, before).for_each(|grant| self.gain(role, &grant, is_used));
         beyond(before, after).for_each(|grant| self.lose(role, &grant));
@@ -146,6 +185,32 @@ impl PermissionChanges {
         self.other
             .push(format!("not restored for role '{role}': {permission}; grant it with 'kv role'"));
     }
+}
+
+/// The names of the cluster's keyspaces that hold data and are not part of the restore.
+async fn other_keyspaces_with_keys<S: Handle>(
+    store: &S,
+    plan: &Plan,
+) -> Result<Vec<String>, S::Error> {
+    let cluster = Cluster { store: store.clone(), sizes: Sizes::USUAL };
+    let view = catalog::keyspaces(store).await?;
+    let mut names: Vec<String> = Vec::new();
+    for keyspace in &view.catalog.keyspaces {
+        let is_restored = plan.spaces.values().any(|space| space.name == keyspace.name);
+        // A standby's own keyspaces are sealed, also those that the source has dropped since.
+        if is_restored || keyspace.is_system() || keyspace.is_sealed() {
+            continue;
+        }
+        let mut rest = Some(KeyRange::from(..).within(keyspace.id));
+        let at = catalog::timestamp(store).await?;
+        while let Some(rows) = cluster.list(&mut rest, at, 1).await? {
+            if !rows.is_empty() {
+                names.push(keyspace.name.clone());
+                break;
+            }
+        }
+    }
+    Ok(names)
 }
 
 /// Describes the grants that are not included in any of `others`.

@@ -57,8 +57,8 @@ pub(crate) fn restore(
     job.is_admin = permissions.check_keyspace(Right::Admin, lease::KEYSPACE).is_ok();
     job.may_define_default_tables = permissions.check_keyspace(Right::Admin, DEFAULT_NAME).is_ok();
     await_first_upgrade(session);
-    client.wait(job.load()).map_err(|error| explain(error, job.has_written(), &stages))?;
-    let unfinished = |error| explain(error, true, &stages);
+    client.wait(job.load()).map_err(|error| explain(error, job.has_written(), args, &stages))?;
+    let unfinished = |error| explain(error, true, args, &stages);
     if args.follow {
         return follow(session, args, (job, &stages), out)?.map_err(unfinished);
     }
@@ -132,7 +132,12 @@ fn backups_lost(Flaw(what): Flaw) -> Failure {
 }
 
 /// Adds to an error what was changed, and how to go on.
-fn explain(error: Error<ClientError>, has_written: bool, stages: &Stages) -> Failure {
+fn explain(
+    error: Error<ClientError>,
+    has_written: bool,
+    args: &RestoreArgs,
+    stages: &Stages,
+) -> Failure {
     let cause: Failure = match error {
         Error::Fenced => Failure::Dropped {
             what: "another 'kv restore' has taken over".into(),
@@ -145,6 +150,10 @@ fn explain(error: Error<ClientError>, has_written: bool, stages: &Stages) -> Fai
     match state.stage {
         _ if !has_written => cause,
         Some(Stage::Opening) => cause.after("the whole restore", "To let clients write, run 'kv restore --abandon'."),
+        _ if args.follow || args.promote => cause.after(
+            format!("up to {records}"),
+            "Keep clients disconnected, and run the same command again, or cancel with --abandon.",
+        ),
         Some(Stage::Indexing) => cause.after(
             records,
             "All keys were restored. To finish the indexes and users, run the command again with --resume.",

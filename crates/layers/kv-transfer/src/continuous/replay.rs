@@ -447,7 +447,14 @@ impl<'a, S: Handle> Replay<'a, S> {
             outdated.retain(|name| spaces.values().all(|space| space.name != *name));
         } else if !new.is_empty() {
             seal::drop_placeholders(&cluster.store, &new).await?;
-            seal_empty(cluster, &new).await?;
+            seal_empty(cluster, &new).await.map_err(|error| match error {
+                // The usual advice is for a restore that has not begun.
+                Error::Refused(what, _) if self.has_begun() => Error::Refused(
+                    format!("{what}, but the source now has a keyspace of that name; export and drop the one here"),
+                    None,
+                ),
+                error => error,
+            })?;
             self.sealed.extend(new.iter().map(|space| space.name.clone()));
             catalog = catalog::keyspaces(&cluster.store).await?.catalog;
         }
@@ -491,8 +498,7 @@ impl<'a, S: Handle> Replay<'a, S> {
             self.save(|progress| progress.targets = targets).await?;
         }
         let mut loader = Loader::new(cluster, self.fence.clone(), header.at, ids).await?;
-        loader.merges = self.fence.is_none()
-            && (self.keeps_keys || !seal::is_supported(&cluster.store).await?);
+        loader.merges = self.fence.is_none() && !seal::is_supported(&cluster.store).await?;
         Ok(loader)
     }
 

@@ -27,7 +27,7 @@ pub struct Act {
     pub error: Option<String>,
 }
 
-/// The node's catalog, if it has one. It is looked up only when a message needs the name of a keyspace.
+/// The node's catalog, if it has one. It is looked up only when the name of a keyspace is needed.
 pub(super) type Names<'a> = &'a dyn Fn() -> Option<&'a Catalog>;
 
 /// The quoted name of a keyspace, or its number if the node does not know the name.

@@ -12,7 +12,7 @@ use crate::eventual::{self, Subject};
 use crate::feed::Feed;
 use crate::id::{KeyspaceId, SessionId};
 use crate::index::{Schema, SchemaChange, Select, Selection, Shape};
-use crate::keyspace::KeyspaceChange;
+use crate::keyspace::{KeyspaceChange, RESTORE_NAME};
 use crate::lease::{self, LeaseId};
 use crate::op::{Key, KeyRange, WriteOp};
 use crate::read::{Inspection, ReadTime};
@@ -278,7 +278,18 @@ impl Judge<'_> {
         Some((self.ensure(writes && id.user == self.login.user, lacking), length))
     }
 
+    /// A standby keeps the users of its source, with the hashes of their secrets, in a keyspace that is created and
+    /// dropped as needed. So [`Access::system`] cannot exclude it from wildcard grants.
+    fn check_not_of_restore(&self, keyspace: KeyspaceId) -> Verdict {
+        let catalog = (keyspace != KeyspaceId::DEFAULT).then(self.names).flatten();
+        match catalog.and_then(|catalog| catalog.get(keyspace)) {
+            Some(found) if found.name == RESTORE_NAME && found.is_sealed() => self.admin(),
+            _ => Ok(()),
+        }
+    }
+
     fn key(&self, right: Right, key: &Key) -> Verdict {
+        self.check_not_of_restore(key.keyspace)?;
         if let Some((verdict, _)) = self.lease(right, key) {
             return verdict;
         }
@@ -305,6 +316,7 @@ impl Judge<'_> {
 
     fn range(&self, range: &KeyRange) -> Verdict {
         let keyspace: KeyspaceId = range.start.keyspace;
+        self.check_not_of_restore(keyspace)?;
         if self.is_system(TABLES, keyspace)
             && is_within(range, &Bytes::from_static(b"table/"), keyspace)
         {
