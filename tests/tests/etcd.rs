@@ -119,10 +119,39 @@ fn migration_copies_keys_and_leases_and_reports_each_kind_of_difference() {
     migrate("").exits(2);
     assert_eq!(migrate("--compare").exits(1).json()["different"], 3);
     assert_eq!(migrate("--again").exits(1).json()["different"], 1);
-    migrate("--delete-extra").succeeds();
+    etcdctl(&own, "lease grant 900");
+    assert_eq!(migrate("--delete-extra").succeeds().json()["deleted"], 1);
     assert_eq!(content(&own), content(&source));
+    assert_eq!(etcdctl(&own, "lease list"), etcdctl(&source, "lease list"));
     etcdctl(&own, &format!("lease revoke {lease}"));
     assert_eq!(etcdctl(&own, "get leased"), "");
+    etcdctl(&source, "del a --from-key");
+    migrate("--delete-extra").exits(2).says("the source is empty");
+}
+
+#[test]
+fn a_header_written_through_another_api_affects_no_other_key() {
+    let cluster = Cluster::builder(1).frontends().start();
+    let address = etcd_address(&cluster, 0);
+    let number = |value: &Value| value.as_str().map_or(0, |text| text.parse::<i64>().unwrap());
+    // "a" in Base64.
+    let range = || post(&address, "kv/range", &json!({ "key": "YQ==" }));
+    let lease: i64 = number(&post(&address, "lease/grant", &json!({ "TTL": 900 }))["ID"]);
+    let client = cluster.client().keyspace("etcd").unwrap();
+    let stored =
+        kv_core::revision::Header { create_revision: 1_000, write_count: 2, lease }.encode(b"v");
+
+    // An import keeps the revisions of a new store small.
+    cluster.client().put("{e}a", stored.clone()).unwrap();
+    cluster.kv("export other.jsonl").succeeds();
+    cluster.kv("--keyspace etcd import other.jsonl").succeeds();
+    assert_eq!(number(&range()["header"]["revision"]), 2);
+    assert_eq!(range()["kvs"][0]["value"], "dg==");
+
+    post(&address, "kv/put", &json!({ "key": "Yg==" }));
+    client.put("{e}a", stored).unwrap();
+    let (revision, key) = (range()["header"]["revision"].clone(), range()["kvs"][0].clone());
+    assert_eq!([&revision, &key["create_revision"], &key["lease"]].map(number), [4, 4, 0]);
 }
 
 #[test]

@@ -51,6 +51,8 @@ struct Migration<'a> {
     revision: i64,
     /// The granted TTLs of the source's leases.
     leases: BTreeMap<i64, i64>,
+    /// The keys that `--delete-extra` has deleted, besides those of revoked leases.
+    deleted_count: u64,
 }
 
 #[derive(Default)]
@@ -138,6 +140,12 @@ pub(crate) fn migrate(
             "the source has moved on since that revision; stop its writers, and copy again with --delete-extra",
         );
     }
+    if migration.deleted_count > 0 {
+        session.remark(&format!(
+            "deleted {} that the source lacks",
+            counted(migration.deleted_count, "key")
+        ));
+    }
     let verdict: String = match different_count {
         0 => "both sides match".into(),
         _ => format!("{}:\n{}", counted(different_count, "difference"), shown.join("\n")),
@@ -150,7 +158,7 @@ pub(crate) fn migrate(
     );
     let answer = json!({
         "keys": key_count, "leases": lease_count, "revision": revision.to_string(), "different": different_count,
-        "differences": shown, "source_changed": has_changed,
+        "differences": shown, "source_changed": has_changed, "deleted": migration.deleted_count,
     });
     let printed: Result<ExitCode, Failure> = session.style.print(&text, &answer, out);
     if different_count > 0 { Ok(ExitCode::No) } else { printed }
@@ -167,7 +175,10 @@ impl<'a> Migration<'a> {
     fn open(session: &'a Session, args: &'a MigrateArgs) -> Result<Self, Failure> {
         let mut source =
             Remote::new(&args.source, &args.tls, session.time_limit.max(Duration::from_secs(30)))?;
-        let ResponseHeader { revision, cluster_id, .. } = current(&mut source)?;
+        let counted_keys: RangeResponse =
+            read(&mut source, "KV/Range", &RangeRequest { count_only: true, ..all_keys() })?;
+        let is_source_empty: bool = counted_keys.count == 0;
+        let ResponseHeader { revision, cluster_id, .. } = counted_keys.header.unwrap_or_default();
         let mut leases: BTreeMap<i64, i64> = BTreeMap::new();
         for lease in
             read::<LeaseLeasesResponse>(&mut source, "Lease/LeaseLeases", &Empty {})?.leases
@@ -212,6 +223,13 @@ impl<'a> Migration<'a> {
                 ),
                 "Revisions follow the clock here, and must not go backwards. Check the clocks.",
             ),
+            _ if count > 0 && is_source_empty && !args.compare => (
+                format!(
+                    "the source is empty, and this cluster has {}",
+                    counted(count.cast_unsigned(), "etcd key")
+                ),
+                "Check the URL. To delete all keys here, use 'etcdctl del --prefix \"\"'.",
+            ),
             _ if count > 0 && !(args.compare || args.again || args.delete_extra) => (
                 format!("this cluster already has {}", counted(count.cast_unsigned(), "etcd key")),
                 "Add --again to overwrite them, or --delete-extra to also delete those that the source lacks.",
@@ -225,7 +243,18 @@ impl<'a> Migration<'a> {
                     "Name the user of your etcd clients with --lease-owner.",
                 )
             }
-            _ => return Ok(Self { session, args, source, etcd, target, revision, leases }),
+            _ => {
+                return Ok(Self {
+                    session,
+                    args,
+                    source,
+                    etcd,
+                    target,
+                    revision,
+                    leases,
+                    deleted_count: 0,
+                });
+            }
         };
         Err(Failure::Mistyped { what, next: Some(next.into()) })
     }
@@ -262,7 +291,9 @@ impl<'a> Migration<'a> {
         for lease in client.wait(self.target.lease_leases())?.leases {
             let request = LeaseTimeToLiveRequest { id: lease.id, keys: false };
             if !self.leases.contains_key(&lease.id)
-                && client.wait(self.target.lease_time_to_live(request))?.granted_ttl == COPYING_TTL
+                && (self.args.delete_extra
+                    || client.wait(self.target.lease_time_to_live(request))?.granted_ttl
+                        == COPYING_TTL)
             {
                 client.wait(self.target.lease_revoke(lease))?;
             }
@@ -364,7 +395,7 @@ impl<'a> Migration<'a> {
 
     /// Takes the keys that this cluster has out of `wanted`, and handles its other keys in the range.
     fn remove_equal(
-        &self,
+        &mut self,
         mut request: RangeRequest,
         wanted: &mut BTreeMap<Bytes, KeyValue>,
         writes: bool,
@@ -387,6 +418,7 @@ impl<'a> Migration<'a> {
                             ..DeleteRangeRequest::default()
                         };
                         self.session.client.wait(self.target.delete_range(delete))?;
+                        self.deleted_count += 1;
                     }
                     None => comparison.differs(format!("{} exists only here", quoted(&own.key))),
                 }

@@ -12,8 +12,10 @@ use std::time::SystemTime;
 
 use kv_client::indexes::{Definition, Source as IndexSource};
 use kv_client::{Key, Setting};
-use kv_transfer::record::Record;
+use kv_transfer::record::{Item, Record};
 use kv_transfer::{Existing, ImportOptions, Kinds, moment, rdb};
+use kv_types::level::FormatLevel;
+use kv_types::revision;
 use kv_types::values::Kind;
 use serde_json::json;
 
@@ -41,6 +43,9 @@ struct Source<'a> {
     args: &'a ImportArgs,
     table: Option<TableImport>,
     is_under_unique_index: bool,
+    /// True for a keyspace of the etcd API that may count its writes. The revisions of another cluster would make its
+    /// own jump.
+    renews_etcd_keys: bool,
     options: ImportOptions,
 }
 
@@ -68,6 +73,7 @@ impl<'a> Source<'a> {
             args,
             table: None,
             is_under_unique_index: false,
+            renews_etcd_keys: false,
             options: ImportOptions::default(),
         };
         let pipe: Box<dyn Read> = match args.file.as_os_str() == "-" {
@@ -96,7 +102,15 @@ impl<'a> Source<'a> {
             Some(table) => Box::new(table.reader(self.rewound()?)),
             None => {
                 let mut records = self.records()?;
-                Box::new(move || Ok(records.next()?.map(|record| (records.line(), vec![record]))))
+                Box::new(move || {
+                    let Some(mut record) = records.next()? else { return Ok(None) };
+                    if let Item::String(stored) = &mut record.item
+                        && self.renews_etcd_keys
+                    {
+                        *stored = revision::as_new_key(std::mem::take(stored));
+                    }
+                    Ok(Some((records.line(), vec![record])))
+                })
             }
         };
         Ok(iter::from_fn(move || next().map_err(|error| mistake(self.args, error)).transpose()))
@@ -340,6 +354,9 @@ pub(crate) fn import(
         source.table = Some(TableImport::plan(session, args, name, &source.file, is_online)?);
     }
     source.options = options(session, args, is_online)?;
+    source.renews_etcd_keys = is_online
+        && session.keyspace_name() == revision::KEYSPACE
+        && session.client.levels()?.level >= FormatLevel::ETCD_HISTORY;
     let Survey { count, expired_count, is_typed, kinds, mut hasher } =
         source.survey(session, is_online)?;
     if count == 0 {

@@ -102,3 +102,12 @@ impl Header {
         (header, bytes)
     }
 }
+
+/// A stored string as that of a new key: without the revisions and the lease that it had in another cluster.
+pub fn as_new_key(stored: Bytes) -> Bytes {
+    let (header, value) = Header::decode_at(1, stored.clone());
+    if value.len() == stored.len() || !header.is_plausible() {
+        return stored;
+    }
+    Header::next(None, 0).encode(&value)
+}

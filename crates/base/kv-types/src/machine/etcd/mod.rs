@@ -48,6 +48,10 @@ pub(super) struct Etcd {
 struct State {
     phase: Phase,
     is_counted: bool,
+    /// The keys that have their rows and are not deleted.
+    key_count: u64,
+    /// True if the API has written a key since the keyspace was last found empty.
+    has_clients: bool,
     /// The highest revision that was used.
     revision: i64,
     /// The oldest revision that clients may ask for.
