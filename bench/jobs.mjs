@@ -1,7 +1,7 @@
-// The jobs per second that BullMQ takes from 4 producers and gives to 16 workers. Usage: node jobs.mjs PORT COUNT
+// The jobs per second that BullMQ takes from 4 producers and gives to 16 workers. Arguments: PORT COUNT
 import { Queue, Worker } from 'bullmq';
 
-const [port, count] = process.argv.slice(2).map(Number);
+const [port, count] = process.argv.slice(-2).map(Number);
 const connection = { host: '127.0.0.1', port };
 const queue = new Queue('jobs', { connection });
 const worker = new Worker('jobs', async () => {}, { connection, concurrency: 16 });

@@ -1,5 +1,8 @@
 //! Measurements, each a subcommand that prints Markdown tables.
 
+// The proxy module, which is shared with the tests, names the wire types through kv-core.
+extern crate kv_types as kv_core;
+
 mod check;
 mod cluster;
 #[cfg(feature = "storage-peers")]
@@ -23,14 +26,12 @@ struct Args {
 enum Command {
     /// The history checker: verdicts and reading, and beside Porcupine.
     Check(check::Args),
-    /// Three nodes beside etcd, Redis and a yardstick: speed, faults, growth, memory and overload.
+    /// Three nodes against etcd and Redis: speed, faults, scaling, memory and overload.
     Cluster(cluster::Args),
-    /// One process of the yardstick.
+    /// The client of etcd for bench/transfers.
     #[command(hide = true)]
-    Yardstick(cluster::yardstick::Args),
-    /// Three nodes with many shards and nothing to do: CPU time and memory.
-    Idle(cluster::idle::Args),
-    /// Typed values: their cost beside Redis, a large collection, and many keys that expire at once.
+    EtcdTransfers(cluster::etcd_transfers::Args),
+    /// Garbage collection, indexes, SQL, TLS, change feeds and locks.
     Values(cluster::values::Args),
     /// The storage engine beside fjall, redb and RocksDB.
     #[cfg(feature = "storage-peers")]
@@ -52,9 +53,8 @@ fn main() -> anyhow::Result<()> {
     match Args::parse().command {
         Command::Check(args) => check::run(&args),
         Command::Cluster(args) => cluster::run(&args),
-        Command::Yardstick(args) => cluster::yardstick::run(&args),
+        Command::EtcdTransfers(args) => cluster::etcd_transfers::run(&args),
         Command::Values(args) => cluster::values::run(&args),
-        Command::Idle(args) => cluster::idle::run(&args),
         #[cfg(feature = "storage-peers")]
         Command::Storage(args) => storage::compare(&args),
         #[cfg(feature = "storage-peers")]

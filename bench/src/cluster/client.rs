@@ -1,4 +1,4 @@
-//! One closed-loop client of any store.
+//! One closed-loop client of our store or of etcd.
 
 use std::time::Duration;
 
@@ -8,7 +8,6 @@ use tokio::time::timeout;
 
 use super::etcd;
 use super::grpc::Connection;
-use super::resp::Resp;
 
 /// Pause before another node is asked.
 const ETCD_PAUSE: Duration = Duration::from_millis(2);
@@ -20,8 +19,6 @@ pub enum Client {
     Ours(kv_client::Client),
     /// A connection to one node, and to the next one after a failure.
     Etcd(Etcd),
-    /// A connection to Redis or the yardstick.
-    Resp(Resp),
 }
 
 /// A client of etcd.
@@ -55,7 +52,6 @@ impl Client {
             Self::Ours(client) => {
                 client.put(key.clone(), value.clone()).await?;
             }
-            Self::Resp(client) => _ = client.ask(&[b"SET", key, value]).await?,
             Self::Etcd(client) => {
                 let connection = client.connection().await?;
                 let done = timeout(client.patience, etcd::put(&connection, key, value)).await;
@@ -73,10 +69,7 @@ impl Client {
                 batch.put(keys[0].clone(), value.clone()).put(keys[1].clone(), value.clone());
                 client.write_batch(batch).await?;
             }
-            Self::Resp(client) => {
-                _ = client.ask(&[b"MSET", keys[0], value, keys[1], value]).await?
-            }
-            Self::Etcd(client) => etcd::put_pair(&client.connection().await?, keys, value).await?,
+            Self::Etcd(client) => etcd::put_all(&client.connection().await?, keys, value).await?,
         }
         Ok(())
     }
@@ -87,11 +80,10 @@ impl Client {
             Self::Ours(client) => {
                 let found = client.get(key.clone()).await?;
                 Ok(found.map(|found| {
-                    let kv_core::op::Value::String(value) = found.value;
+                    let kv_client::Value::String(value) = found.value;
                     value.len()
                 }))
             }
-            Self::Resp(client) => client.ask(&[b"GET", key]).await,
             Self::Etcd(client) => {
                 let connection = client.connection().await?;
                 let done = timeout(client.patience, etcd::get(&connection, key)).await;

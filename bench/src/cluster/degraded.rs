@@ -35,7 +35,7 @@ pub(super) async fn measure(args: &Args, programs: &Programs, dir: &Path) -> Res
     let mut results: BTreeMap<Kind, Vec<Round>> = BTreeMap::new();
     for round in 1..=args.rounds {
         eprintln!("round {round} of {}", args.rounds);
-        for kind in programs.keys().filter(|kind| kind.is_default_cluster()) {
+        for kind in programs.keys() {
             let shape = Shape { has_proxies: true, ..Shape::default() };
             let cluster = Cluster::start_with(*kind, programs, dir, shape).await?;
             results.entry(*kind).or_default().push(delay_leader(&cluster).await?);

@@ -1,4 +1,4 @@
-//! etcd: how it is found, started, called and asked.
+//! etcd: how it is started and called.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -7,9 +7,13 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use bytes::Bytes;
+use kv_etcd::messages::{
+    Compare, Empty, PutRequest, RangeRequest, RangeResponse, StatusResponse, TxnRequest,
+    TxnResponse, WatchCreateRequest, WatchRequest, WatchResponse, compare_target,
+};
 use tokio::time::timeout;
 
-use super::grpc::{self, Connection, Message};
+use super::grpc::{Connection, Stream};
 use super::nodes::State;
 use super::proxy::Caller;
 
@@ -17,13 +21,6 @@ use super::proxy::Caller;
 const STATUS_DEADLINE: Duration = Duration::from_millis(500);
 /// The one part of etcd's keys: there is one Raft group.
 pub const PART: u32 = 1;
-
-/// What `etcd --version` says first.
-pub fn version(program: &Path) -> Result<String> {
-    let output = Command::new(program).arg("--version").output();
-    let output = output.with_context(|| format!("cannot run {}", program.display()))?;
-    Ok(String::from_utf8_lossy(&output.stdout).lines().next().unwrap_or_default().to_owned())
-}
 
 /// What node `at` is started with: addresses and places only, everything else as it is by default.
 pub fn arguments(
@@ -52,20 +49,69 @@ pub fn identify(advertised: &[String], chunk: &[u8]) -> Option<Caller> {
     advertised.iter().position(|address| address == caller).map(Caller::Node)
 }
 
-/// Writes a key.
-pub async fn put(connection: &Connection, key: &[u8], value: &[u8]) -> Result<()> {
-    let message = Message::new().bytes(1, key).bytes(2, value);
-    connection.call("/etcdserverpb.KV/Put", &message).await?;
+pub fn put_request(key: &Bytes, value: &Bytes) -> PutRequest {
+    PutRequest { key: key.clone(), value: value.clone(), ..Default::default() }
+}
+
+/// A linearizable read of one key.
+pub fn get_request(key: &Bytes) -> RangeRequest {
+    RangeRequest { key: key.clone(), ..Default::default() }
+}
+
+/// A linearizable read of the text keys that have a prefix.
+pub fn prefix_request(prefix: &'static str) -> RangeRequest {
+    let range_end = [prefix.as_bytes(), &[0xff]].concat().into();
+    RangeRequest { key: prefix.into(), range_end, ..Default::default() }
+}
+
+/// The condition that a key was last written at a revision.
+pub fn has_revision(key: &Bytes, mod_revision: i64) -> Compare {
+    Compare { target: compare_target::MOD, key: key.clone(), mod_revision, ..Default::default() }
+}
+
+pub async fn put(connection: &Connection, key: &Bytes, value: &Bytes) -> Result<()> {
+    connection.call_encoded("/etcdserverpb.KV/Put", &put_request(key, value)).await?;
     Ok(())
 }
 
+pub async fn range(connection: &Connection, request: &RangeRequest) -> Result<RangeResponse> {
+    connection.call("/etcdserverpb.KV/Range", request).await
+}
+
+pub async fn txn(connection: &Connection, request: &TxnRequest) -> Result<TxnResponse> {
+    connection.call("/etcdserverpb.KV/Txn", request).await
+}
+
 /// Reads a key, linearizably, and returns its value.
-pub async fn get(connection: &Connection, key: &[u8]) -> Result<Option<Bytes>> {
-    let answer = connection.call("/etcdserverpb.KV/Range", &Message::new().bytes(1, key)).await?;
-    match grpc::bytes(&grpc::fields(answer)?, 2) {
-        Some(found) => Ok(grpc::bytes(&grpc::fields(found)?, 5)),
-        None => Ok(None),
+pub async fn get(connection: &Connection, key: &Bytes) -> Result<Option<Bytes>> {
+    let mut response = range(connection, &get_request(key)).await?;
+    Ok(response.kvs.pop().map(|found| found.value))
+}
+
+/// Writes several keys in a transaction.
+pub async fn put_all(
+    connection: &Connection,
+    keys: impl IntoIterator<Item = &Bytes>,
+    value: &Bytes,
+) -> Result<()> {
+    let success = keys.into_iter().map(|key| put_request(key, value).into()).collect();
+    let request = TxnRequest { success, ..Default::default() };
+    connection.call_encoded("/etcdserverpb.KV/Txn", &request).await?;
+    Ok(())
+}
+
+/// Creates `count` equal watches on one stream.
+pub async fn watch(
+    connection: &Connection,
+    request: &WatchCreateRequest,
+    count: usize,
+) -> Result<Stream> {
+    let request = WatchRequest { create_request: Some(request.clone()), ..Default::default() };
+    let mut stream = connection.stream("/etcdserverpb.Watch/Watch", &vec![request; count]).await?;
+    for _ in 0..count {
+        ensure!(stream.next::<WatchResponse>().await?.created, "a watch was not created");
     }
+    Ok(stream)
 }
 
 /// What a member says of itself.
@@ -93,18 +139,14 @@ pub async fn state(addresses: &[String], is_quiet: bool) -> Option<State> {
 
 async fn member(address: &str) -> Result<Member> {
     let connection = Connection::open(address).await?;
-    let answer = connection.call("/etcdserverpb.Maintenance/Status", &Message::new()).await?;
-    let fields = grpc::fields(answer)?;
-    let header = grpc::fields(grpc::bytes(&fields, 1).unwrap_or_default())?;
-    let number = |field| grpc::number(&fields, field);
-    let id = grpc::number(&header, 2);
+    let status: StatusResponse =
+        connection.call("/etcdserverpb.Maintenance/Status", &Empty {}).await?;
+    let id = status.header.context("a response has no header")?.member_id;
     ensure!(id != 0, "a member without an id");
-    Ok(Member { id, leader: number(4), index: number(5), applied_index: number(7) })
-}
-
-/// Writes two keys in a transaction.
-pub async fn put_pair(connection: &Connection, keys: [&Bytes; 2], value: &[u8]) -> Result<()> {
-    let put = |key: &[u8]| Message::new().part(2, &Message::new().bytes(1, key).bytes(2, value));
-    let message = Message::new().part(2, &put(keys[0])).part(2, &put(keys[1]));
-    connection.call("/etcdserverpb.KV/Txn", &message).await.map(drop)
+    Ok(Member {
+        id,
+        leader: status.leader,
+        index: status.raft_index,
+        applied_index: status.raft_applied_index,
+    })
 }

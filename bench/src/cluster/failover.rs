@@ -5,6 +5,7 @@
 //! longest time between two successful writes around the kill counts, and of the parts the worst:
 //! a store of many shards gains nothing from those that another node leads.
 
+use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -13,8 +14,9 @@ use bytes::Bytes;
 use tokio::time::sleep;
 
 use super::load::{self, Load, Operation, Success};
-use super::nodes::{Cluster, Kind};
-use super::{etcd, ours};
+use super::nodes::{Cluster, Kind, Programs};
+use super::report::Report;
+use super::{Args, USUAL_CLIENTS, etcd, ours};
 
 /// Connections of the clients: one for every four of etcd's, as a dead one takes all on it along.
 const CLIENTS_PER_CONNECTION: usize = 4;
@@ -30,9 +32,32 @@ const RECOVERY_DEADLINE: Duration = Duration::from_secs(60);
 /// Pause between two looks at what the clients could write.
 const PAUSE: Duration = Duration::from_millis(20);
 
-/// Kills the leader once, starts it again, and waits until the cluster is as before. Returns the
-/// time without a successful write in milliseconds.
-pub async fn kill_leader(cluster: &mut Cluster, client_count: usize) -> Result<f64> {
+pub(super) async fn measure(
+    args: &Args,
+    programs: &Programs,
+    dir: &Path,
+    report: &mut Report,
+) -> Result<()> {
+    let mut clusters = Cluster::start_each(programs, dir).await?;
+    for round in 1..=args.rounds {
+        eprintln!("round {round} of {}", args.rounds);
+        for cluster in &mut clusters {
+            cluster.wait_until_settled().await?;
+            let stall_ms = kill_leader(cluster, USUAL_CLIENTS).await?;
+            report.add(
+                "kill",
+                USUAL_CLIENTS,
+                &cluster.kind().name(),
+                [("stall_ms", stall_ms)].into(),
+            )?;
+        }
+    }
+    Ok(())
+}
+
+/// Kills the leader once, starts it again, and waits until it has caught up. Returns the time without a successful
+/// write in milliseconds.
+async fn kill_leader(cluster: &mut Cluster, client_count: usize) -> Result<f64> {
     let parts: Vec<u32> = cluster.wait_until_ready().await?.leaders.into_keys().collect();
     // At least one client for each part.
     let count = client_count.next_multiple_of(parts.len());
@@ -57,7 +82,7 @@ pub async fn kill_leader(cluster: &mut Cluster, client_count: usize) -> Result<f
     let gap = gap.max().unwrap_or_default();
     ensure!(!gap.is_zero(), "a part was not written to before the kill");
     cluster.restart(victim)?;
-    cluster.wait_until_settled().await?;
+    cluster.wait_until_ready().await?;
     Ok(gap.as_secs_f64() * 1_000.0)
 }
 

@@ -25,7 +25,7 @@ const WARM_UP: Duration = Duration::from_millis(300);
 const PAUSE: Duration = Duration::from_millis(2);
 
 /// What clients ask for.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Operation {
     /// Writes.
     Put,
@@ -48,8 +48,6 @@ pub struct Measured {
     pub rate: f64,
     /// Operations that succeeded.
     pub count: u64,
-    /// Calls that failed.
-    pub failure_count: u64,
     /// Time that half of the operations took at most, in milliseconds.
     pub p50_ms: f64,
     /// Time that 99 of 100 operations took at most, in milliseconds.
@@ -243,14 +241,14 @@ pub async fn put_each(clients: &[Client], keys: &[Bytes]) -> Result<()> {
 }
 
 /// Lets clients ask for any key, and measures for `duration` after they have warmed up. `before` is
-/// called when the measurement begins.
+/// called when the measurement begins. Fails if any call fails, or none succeeds.
 pub async fn measure(
     clients: &[Client],
     keys: &Arc<[Bytes]>,
     operation: Operation,
     duration: Duration,
     before: impl FnOnce(),
-) -> Measured {
+) -> Result<Measured> {
     let clients = clients.iter().map(|client| (client.clone(), Arc::clone(keys)));
     let load = Load::start(clients.collect(), operation);
     sleep(WARM_UP).await;
@@ -261,10 +259,14 @@ pub async fn measure(
     let elapsed = begin.elapsed();
     let (successes, failures) = (load.successes().concat(), load.failures());
     load.stop().await;
-    if let Some(failure) = failures.first() {
-        eprintln!("{} calls failed, the first: {failure}", failures.len());
-    }
-    Measured { failure_count: failures.len() as u64, ..summarize(&successes, elapsed) }
+    ensure!(
+        failures.is_empty(),
+        "{} calls failed, the first with: {}",
+        failures.len(),
+        failures[0]
+    );
+    ensure!(!successes.is_empty(), "no call completed in {duration:?}");
+    Ok(summarize(&successes, elapsed))
 }
 
 /// The rate and latency of the operations that succeeded within `elapsed`.
@@ -278,7 +280,6 @@ pub fn summarize(successes: &[Success], elapsed: Duration) -> Measured {
     Measured {
         rate: took.len() as f64 / elapsed.as_secs_f64(),
         count: took.len() as u64,
-        failure_count: 0,
         p50_ms: at(0.5),
         p99_ms: at(0.99),
     }

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail, ensure};
 use tempfile::TempDir;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, sleep_until};
 
 use super::client::Client;
 use super::process::{self, Process};
@@ -19,44 +19,31 @@ use super::{etcd, ours};
 pub const NODE_COUNT: usize = 3;
 /// How long a cluster may take to get ready: longer than any election or recovery here.
 const READY_DEADLINE: Duration = Duration::from_secs(60);
-/// The age from which a leadership of ours moves.
-const LEADER_PAUSE: Duration = Duration::from_secs(10);
+/// Our leaders move at least 10 s after their election, which can take 2 s.
+const LEADER_PAUSE: Duration = Duration::from_secs(12);
 /// Pause between two looks at a cluster that is not ready yet.
 const READY_PAUSE: Duration = Duration::from_millis(50);
 
-/// A store, and how it is set.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, clap::ValueEnum)]
+/// A store.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Kind {
     /// `kv-node`, as it is by default.
     Ours,
     /// etcd, as it is by default.
     Etcd,
-    /// etcd with timers that find a dead leader sooner.
-    #[value(skip)]
-    EtcdTuned,
-    /// The least work that three synced copies take.
-    Yardstick,
     /// One Redis that syncs each write.
     Redis,
     /// Another build of `kv-node`.
-    #[value(skip)]
     Other(usize),
 }
 
 impl Kind {
-    /// Returns whether this is a fault-tolerant store with its default timeouts.
-    pub fn is_default_cluster(self) -> bool {
-        matches!(self, Self::Ours | Self::Other(_) | Self::Etcd)
-    }
-
     /// How tables call it.
     pub fn name(self) -> String {
         match self {
-            Self::Ours => "ours",
+            Self::Ours => "kv",
             Self::Etcd => "etcd",
-            Self::EtcdTuned => "etcd, heartbeat 50 ms, election 500 ms",
-            Self::Yardstick => "yardstick",
-            Self::Redis => "Redis, one node",
+            Self::Redis => "Redis",
             Self::Other(at) => return format!("other build {}", at + 1),
         }
         .into()
@@ -72,10 +59,8 @@ pub struct Shape {
     pub shards: u32,
     /// Further options for every node.
     pub options: Vec<String>,
-    /// True if nodes of ours serve Redis' clients, too.
-    pub has_gates: bool,
-    /// True if they serve HTTP at those ports instead.
-    pub has_http: bool,
+    /// The option that gives each node of ours a frontend, such as `--redis`.
+    pub frontend: Option<&'static str>,
     /// True if nodes reach each other through proxies that can add delay.
     pub has_proxies: bool,
 }
@@ -86,8 +71,7 @@ impl Default for Shape {
             nodes: NODE_COUNT,
             shards: ours::SHARD_COUNT,
             options: Vec::new(),
-            has_gates: false,
-            has_http: false,
+            frontend: None,
             has_proxies: false,
         }
     }
@@ -115,12 +99,14 @@ pub struct Cluster {
     shape: Shape,
     /// For clients.
     addresses: Vec<String>,
-    /// For each other; ours uses one address for both, and these for its gates.
+    /// For each other; ours uses one address for both, and these for its frontends.
     peer_addresses: Vec<String>,
     /// Where nodes listen for their peers. Behind proxies, these are not the advertised addresses.
     listening: Vec<String>,
     proxies: Option<Proxies>,
     processes: Vec<Option<Process>>,
+    /// When a node was last started.
+    started_at: Instant,
     /// Behind the processes, so that it is removed after they have ended.
     dir: TempDir,
 }
@@ -131,20 +117,37 @@ impl Cluster {
         Self::start_with(kind, programs, dir, Shape::default()).await
     }
 
-    /// The same in another shape.
+    /// Starts a cluster of each store.
+    pub async fn start_each(programs: &Programs, dir: &Path) -> Result<Vec<Self>> {
+        let launch = |kind: &Kind| Self::launch(*kind, programs, dir, Shape::default());
+        let clusters: Vec<Self> = programs.keys().map(launch).collect::<Result<_>>()?;
+        for cluster in &clusters {
+            cluster.wait_until_settled().await?;
+        }
+        Ok(clusters)
+    }
+
+    /// Like [`Cluster::start`], in another shape.
     pub async fn start_with(
         kind: Kind,
         programs: &Programs,
         dir: &Path,
         shape: Shape,
     ) -> Result<Self> {
+        let cluster = Self::launch(kind, programs, dir, shape)?;
+        cluster.wait_until_settled().await?;
+        Ok(cluster)
+    }
+
+    /// Starts all nodes without waiting, so that several clusters can settle at the same time.
+    pub fn launch(kind: Kind, programs: &Programs, dir: &Path, shape: Shape) -> Result<Self> {
         let program = programs.get(&kind).context("the store is left out")?.clone();
         let count = if kind == Kind::Redis { 1 } else { shape.nodes };
         let mut addresses = process::addresses(2 * count)?;
         ensure!(addresses.len() == 2 * count, "too few free ports");
         let peer_addresses = addresses.split_off(count);
         let (advertised, identify): (&[String], Identify) = match kind {
-            Kind::Etcd | Kind::EtcdTuned => (&peer_addresses, etcd::identify),
+            Kind::Etcd => (&peer_addresses, etcd::identify),
             _ => (&addresses, identify_by_hello),
         };
         let listening: Vec<String> =
@@ -164,12 +167,12 @@ impl Cluster {
             listening,
             proxies,
             processes,
+            started_at: Instant::now(),
             dir,
         };
         for at in 0..count {
             cluster.restart(at)?;
         }
-        cluster.wait_until_settled().await?;
         Ok(cluster)
     }
 
@@ -194,9 +197,9 @@ impl Cluster {
         &self.addresses
     }
 
-    /// The port for Redis' clients, or for HTTP, of the first node.
-    pub fn gate(&self) -> &str {
-        &self.peer_addresses[0]
+    /// The address of each node's frontend.
+    pub fn frontends(&self) -> &[String] {
+        &self.peer_addresses
     }
 
     /// Starts a node that is not running.
@@ -207,17 +210,12 @@ impl Cluster {
             Kind::Ours | Kind::Other(_) => {
                 let founders: &[String] = &self.addresses[..self.shape.nodes];
                 ours::arguments(&mut command, at, &data, founders, &self.listening[at]);
-                if at < founders.len() {
+                if at < founders.len() && self.shape.shards != ours::SHARD_COUNT {
                     command.arg(format!("--shards={}", self.shape.shards));
                 }
-                if self.shape.has_gates {
-                    command.args(["--auto-upgrade", "--redis", &self.peer_addresses[at]]);
-                } else if self.shape.has_http {
-                    command.args(["--auto-upgrade", "--http", &self.peer_addresses[at]]);
+                if let Some(option) = self.shape.frontend {
+                    command.args([option, &self.peer_addresses[at]]);
                 }
-            }
-            Kind::Yardstick => {
-                _ = command.arg("yardstick").arg(data).arg(at.to_string()).args(&self.addresses)
             }
             Kind::Redis => {
                 let port = self.addresses[at].rsplit(':').next().unwrap_or_default();
@@ -225,7 +223,7 @@ impl Cluster {
                 command.args(["--appendonly", "yes", "--appendfsync", "always"]);
                 command.args(["--auto-aof-rewrite-percentage", "0", "--dir"]).arg(self.dir.path());
             }
-            Kind::Etcd | Kind::EtcdTuned => {
+            Kind::Etcd => {
                 etcd::arguments(
                     &mut command,
                     at,
@@ -236,12 +234,10 @@ impl Cluster {
                 );
             }
         }
-        if self.kind == Kind::EtcdTuned {
-            command.args(["--heartbeat-interval", "50", "--election-timeout", "500"]);
-        }
         command.args(&self.shape.options);
         let log = self.dir.path().join(format!("node-{at}.log"));
         self.processes[at] = Some(Process::start(command, &log)?);
+        self.started_at = Instant::now();
         Ok(())
     }
 
@@ -281,14 +277,6 @@ impl Cluster {
         self.process_ids().iter().map(|id| process::cpu_seconds(&id.to_string())).sum()
     }
 
-    /// Seconds of CPU time of each node: of its first thread, which in ours is the executor, and of all.
-    pub fn first_threads(&self) -> Vec<(f64, f64)> {
-        let of = |id: u32| {
-            [format!("{id}/task/{id}"), id.to_string()].map(|it| process::cpu_seconds(&it)).into()
-        };
-        self.process_ids().into_iter().map(of).collect()
-    }
-
     /// The most memory that a node has, in MiB, by a field of its status in `/proc`.
     pub fn memory_mib(&self, field: &str) -> Result<u64> {
         self.process_ids()
@@ -310,11 +298,12 @@ impl Cluster {
 
     /// Waits until the cluster is ready, and the leaders of ours have moved to their places.
     pub async fn wait_until_settled(&self) -> Result<()> {
-        let mut leaders: BTreeMap<u32, usize> = self.wait_until_ready().await?.leaders;
+        self.wait_until_ready().await?;
         if !matches!(self.kind, Kind::Ours | Kind::Other(_)) {
             return Ok(());
         }
-        sleep(LEADER_PAUSE).await;
+        sleep_until(self.started_at + LEADER_PAUSE).await;
+        let mut leaders = self.wait_until_ready().await?.leaders;
         let deadline = Instant::now() + READY_DEADLINE;
         while Instant::now() < deadline {
             sleep(Duration::from_secs(1)).await;
@@ -340,14 +329,14 @@ impl Cluster {
 
     async fn state(&self, is_quiet: bool) -> Result<Option<State>> {
         Ok(match self.kind {
-            Kind::Yardstick | Kind::Redis => {
+            Kind::Redis => {
                 let answer = Resp::new(&self.addresses[0]).ask(&[b"GET", b"key"]).await;
                 answer.ok().map(|_| State { leaders: BTreeMap::new() })
             }
             Kind::Ours | Kind::Other(_) => {
                 ours::state(&self.addresses, self.shape.shards, is_quiet).await?
             }
-            Kind::Etcd | Kind::EtcdTuned => etcd::state(&self.addresses, is_quiet).await,
+            Kind::Etcd => etcd::state(&self.addresses, is_quiet).await,
         })
     }
 
@@ -362,9 +351,9 @@ impl Cluster {
         let mut roots = vec![];
         for at in 0..connection_count.clamp(1, count.max(1)) {
             roots.push(match self.kind {
-                Kind::Yardstick | Kind::Redis => Client::Resp(Resp::new(&self.addresses[0])),
+                Kind::Redis => bail!("Redis is measured with redis-benchmark"),
                 Kind::Ours | Kind::Other(_) => Client::ours(&self.addresses)?,
-                Kind::Etcd | Kind::EtcdTuned => Client::etcd(&self.addresses, at, patience).await?,
+                Kind::Etcd => Client::etcd(&self.addresses, at, patience).await?,
             });
         }
         Ok((0..count).map(|at| roots[at % roots.len()].clone()).collect())

@@ -1,16 +1,15 @@
-//! `kv-node`: how it is built, started and asked.
+//! `kv-node`: how it is started and asked.
 
 use std::collections::BTreeMap;
-use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
+use std::path::Path;
+use std::process::Command;
 use std::time::Duration;
 
-use anyhow::{Context as _, Result, ensure};
-use kv_core::id::ShardId;
-use kv_core::node::{ShardStatus, Status};
-use kv_core::op::Key;
-use kv_core::raft::Role;
-use kv_core::ring;
+use anyhow::{Result, ensure};
+use kv_client::{Key, ShardId, Status};
+use kv_types::group::Role;
+use kv_types::ring;
+use kv_types::status::ShardStatus;
 
 use super::nodes::State;
 
@@ -18,39 +17,6 @@ use super::nodes::State;
 pub const SHARD_COUNT: u32 = 16;
 /// How long a node may take to say what it is.
 const STATUS_DEADLINE: Duration = Duration::from_millis(500);
-
-/// Builds `kv-node` as a user does, without the flags of this repository's simulator, in a target
-/// directory of its own: other flags make another build of everything.
-pub async fn build() -> Result<PathBuf> {
-    build_package("kv-node").await
-}
-
-/// The same for the program of any package.
-pub async fn build_package(package: &str) -> Result<PathBuf> {
-    let bench = Path::new(env!("CARGO_MANIFEST_DIR"));
-    let target = match std::env::var_os("CARGO_TARGET_DIR") {
-        Some(dir) => std::env::current_dir()?.join(dir),
-        None => bench.join("target"),
-    };
-    let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
-    let output = tokio::process::Command::new(cargo)
-        .args(["build", "--profile=dist", "-p", package, "--message-format=json"])
-        .current_dir(bench.join(".."))
-        .env("CARGO_TARGET_DIR", target.join("nodes"))
-        .env("RUSTFLAGS", "")
-        .stderr(Stdio::inherit())
-        .kill_on_drop(true)
-        .output()
-        .await?;
-    ensure!(output.status.success(), "{package} does not build");
-    let messages = String::from_utf8_lossy(&output.stdout);
-    messages.lines().find_map(executable).context("cargo built no program")
-}
-
-fn executable(message: &str) -> Option<PathBuf> {
-    let message: serde_json::Value = serde_json::from_str(message).ok()?;
-    Some(message.get("executable")?.as_str()?.into())
-}
 
 /// What node `at` is started with. It joins the cluster unless it is one of the `founders`.
 pub fn arguments(command: &mut Command, at: usize, data: &Path, founders: &[String], listen: &str) {
@@ -66,10 +32,6 @@ pub fn arguments(command: &mut Command, at: usize, data: &Path, founders: &[Stri
         ]);
     } else {
         command.args(["--join", &founders.join(",")]);
-    }
-    // The machine is dedicated to the benchmark, and releases with different defaults must be comparable.
-    if std::env::var_os("KV_NODE_SCHEDULING").is_none() {
-        command.env("KV_NODE_SCHEDULING", "batch");
     }
     command.env_remove("RUST_LOG");
 }
@@ -93,6 +55,11 @@ pub async fn state(
             Ok(_) | Err(_) => return Ok(None),
         }
     }
+    let mut replicas = statuses.iter().flat_map(|status| &status.shards);
+    ensure!(
+        replicas.all(|replica| replica.shard.0 <= shard_count),
+        "the cluster has more than {shard_count} shards"
+    );
     let mut leaders = BTreeMap::new();
     for shard in 0..=shard_count {
         match leader(&statuses, ShardId(shard), is_quiet) {

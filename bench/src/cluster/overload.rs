@@ -17,6 +17,7 @@ use super::Args;
 use super::load;
 use super::nodes::{Cluster, Kind, Programs};
 use super::report::verdict;
+use super::speed::OUR_CONNECTIONS;
 use crate::stats::{median, mix, with_spread};
 
 /// Values are so large that one core can ask for five times what the other can do.
@@ -66,7 +67,7 @@ pub(super) async fn measure(args: &Args, programs: &Programs, dir: &Path) -> Res
         stay_on(cores[1])?;
         let connect =
             |_| Ok(Client::connect(cluster.addresses().to_vec())?.with_deadline(DEADLINE));
-        let clients: Vec<Client> = (0..args.connections).map(connect).collect::<Result<_>>()?;
+        let clients: Vec<Client> = (0..OUR_CONNECTIONS).map(connect).collect::<Result<_>>()?;
         Ok((cluster, clients))
     };
     for _ in 0..args.rounds {

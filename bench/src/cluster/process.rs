@@ -14,7 +14,7 @@ use rustix::process::{Pid, Signal, kill_process};
 const TICKS_PER_SECOND: f64 = 100.0;
 /// Ports are taken from below the range from which Linux gives ports to outgoing connections, so
 /// that none is taken while its node is down.
-const PORTS: std::ops::Range<u16> = 10_000..30_000;
+const PORTS: std::ops::Range<u16> = 10_000..20_000;
 
 /// A running process; killed with SIGKILL when dropped.
 pub struct Process(Child);
@@ -63,31 +63,6 @@ pub fn cpu_seconds(process: &str) -> f64 {
     times.sum::<f64>() / TICKS_PER_SECOND
 }
 
-/// The time of all processors since the start of the machine.
-#[derive(Clone, Copy, Debug)]
-pub struct MachineTicks {
-    all: u64,
-    /// The time for which the host of a virtual machine ran something else.
-    stolen: u64,
-}
-
-impl MachineTicks {
-    /// The times until now; zero if the system does not tell them.
-    pub fn read() -> Self {
-        let stat = fs::read_to_string("/proc/stat").unwrap_or_default();
-        let ticks: Vec<u64> =
-            stat.split_whitespace().skip(1).take(8).flat_map(str::parse).collect();
-        Self { all: ticks.iter().sum(), stolen: ticks.get(7).copied().unwrap_or(0) }
-    }
-
-    /// Says how much the host has disturbed the measurements since these times.
-    pub fn print_steal(self) {
-        let now = Self::read();
-        let percent = 100 * (now.stolen - self.stolen) / (now.all - self.all).max(1);
-        println!("\nThe host withheld {percent} % of the processors' time (steal).");
-    }
-}
-
 /// `count` addresses on this machine that nobody uses.
 pub fn addresses(count: usize) -> Result<Vec<String>> {
     static NEXT: AtomicU16 = AtomicU16::new(0);
@@ -116,9 +91,10 @@ pub fn memory_mib(process: u32, field: &str) -> Result<u64> {
     Ok(kib.context("no resident memory is told")? / 1_024)
 }
 
-/// The program that a variable names, or else the one of this name.
-pub fn find(variable: &str, name: &str) -> Option<PathBuf> {
-    let paths = std::env::var_os("PATH")?;
-    let usual = std::env::split_paths(&paths).map(|dir| dir.join(name)).find(|path| path.is_file());
-    std::env::var_os(variable).map(PathBuf::from).or(usual)
+/// A program of a package that `.ci/servers` installs.
+pub fn server(package: &str, program: &str) -> Result<PathBuf> {
+    let servers = Path::new(env!("CARGO_MANIFEST_DIR")).join("../target/servers");
+    let path = servers.join(package).join("bin").join(program);
+    ensure!(path.is_file(), "{program} is not installed; run '.ci/servers etcd redis'");
+    Ok(path)
 }

@@ -6,9 +6,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
 use bytes::Bytes;
-use kv_client::Client;
-use kv_core::id::NodeId;
-use kv_core::wire::AdminRequest;
+use kv_client::{AdminRequest, Client, NodeId};
 use tokio::time::sleep;
 
 use super::load::Measured;

@@ -6,17 +6,11 @@ use anyhow::{Result, ensure};
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::TcpStream;
 
-/// A client. Each clone makes a connection of its own.
+/// A client with one connection.
 pub struct Resp {
     address: String,
     stream: Option<BufReader<TcpStream>>,
     buffer: Vec<u8>,
-}
-
-impl Clone for Resp {
-    fn clone(&self) -> Self {
-        Self::new(&self.address)
-    }
 }
 
 impl Resp {

@@ -19,16 +19,16 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use anyhow::{Context as _, Result, bail};
 use bytes::Bytes;
-use kv_core::id::{
-    AppendId, Incarnation, LogId, LogIndex, NodeId, RequestId, SessionId, ShardId, Term, Timestamp,
-};
-use kv_core::machine::{Command, LocalShardId, StoredKey};
-use kv_core::op::{self, Value, WriteOp};
-use kv_core::storage::{Append, Entry, GroupWrite};
 use kv_storage::log::Log;
 use kv_storage::lsm::{Scan, Tree, TreeOptions, Watermarks};
 use kv_storage::vfs::OsVfs;
 use kv_storage::{OpenOptions, Opened};
+use kv_types::id::{
+    AppendId, Incarnation, LogId, LogIndex, NodeId, RequestId, SessionId, ShardId, Term, Timestamp,
+};
+use kv_types::machine::{Command, LocalShardId, StoredKey};
+use kv_types::op::{self, Value, WriteOp};
+use kv_types::storage::{Append, Entry, GroupWrite};
 
 use super::{Engine, Key, Sizes};
 

@@ -8,6 +8,10 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, Result, ensure};
 use bytes::Bytes;
 use kv_client::feeds::{Event, Feed, Start, Subject, Watch};
+use kv_etcd::messages::{
+    CampaignRequest, Empty, LeaseGrantRequest, LeaseResponse, LockResponse, UnlockRequest,
+    WatchCreateRequest,
+};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
@@ -16,10 +20,10 @@ use tokio::time::sleep;
 
 use super::indexes::TURN;
 use crate::cluster::client::Client;
-use crate::cluster::grpc::{self, Connection, Message, Stream};
+use crate::cluster::grpc::{Connection, Stream};
 use crate::cluster::load::{self, Operation};
 use crate::cluster::nodes::{Cluster, Kind, Programs, Shape};
-use crate::cluster::{PATIENCE, process};
+use crate::cluster::{PATIENCE, etcd, process};
 use crate::stats::{Shuffler, median, ratios, with_spread};
 
 const WATCHER_COUNT: usize = 1_000;
@@ -33,16 +37,23 @@ const CONTENDER_COUNT: usize = 8;
 
 type Count = Arc<AtomicU64>;
 
+/// A `WatchResponse` whose events stay encoded. Our watchers do not parse theirs either.
+#[derive(prost::Message)]
+struct EncodedEvents {
+    #[prost(bytes = "bytes", repeated, tag = 11)]
+    events: Vec<Bytes>,
+}
+
 pub(super) async fn measure(programs: &Programs, dir: &Path, rounds: usize) -> Result<()> {
     let most: Option<u64> = getrlimit(Resource::Nofile).maximum;
     setrlimit(Resource::Nofile, Rlimit { current: most, maximum: most })?;
     let mut programs: Programs = programs.clone();
-    programs.insert(Kind::Etcd, process::find("ETCD", "etcd").context("etcd is not installed")?);
+    programs.insert(Kind::Etcd, process::server("etcd", "etcd")?);
     let ours = Cluster::start_with(
         Kind::Ours,
         &programs,
         dir,
-        Shape { has_http: true, ..Shape::default() },
+        Shape { frontend: Some("--http"), ..Shape::default() },
     )
     .await?;
     let clusters: [Cluster; 2] = [ours, Cluster::start(Kind::Etcd, &programs, dir).await?];
@@ -71,7 +82,7 @@ pub(super) async fn measure(programs: &Programs, dir: &Path, rounds: usize) -> R
         (clusters[0].clients(64, 4, PATIENCE).await?, Arc::<[Bytes]>::from(load::keys()));
     let puts = async |side: usize| {
         client.set_feed((side == 0).then(Feed::default)).await?;
-        Ok(load::measure(&writers, &keys, Operation::Put, TURN, || ()).await.rate)
+        Ok(load::measure(&writers, &keys, Operation::Put, TURN, || ()).await?.rate)
     };
     compare(row("puts per second, 64 clients", 0), puts).await?;
 
@@ -121,24 +132,14 @@ async fn compare(
 
 /// Watches at the leader of etcd, where they are quickest.
 async fn etcd_watches(cluster: &Cluster, subject: &Subject, count: usize) -> Result<Stream> {
-    let request: Message = match subject {
-        Subject::Key(key) => Message::new().bytes(1, key),
-        Subject::Prefix(prefix) => {
-            Message::new().bytes(1, prefix).bytes(2, &[&prefix[..], &[0xff]].concat())
-        }
+    let (key, range_end) = match subject {
+        Subject::Key(key) => (key.to_vec(), vec![]),
+        Subject::Prefix(prefix) => (prefix.to_vec(), [&prefix[..], &[0xff]].concat()),
     };
-    let requests: Vec<Message> = (0..count).map(|_| Message::new().part(1, &request)).collect();
-    let mut stream: Stream = Connection::open(leader(cluster).await?)
-        .await?
-        .stream("/etcdserverpb.Watch/Watch", &requests)
-        .await?;
-    for _ in 0..count {
-        ensure!(
-            grpc::number(&grpc::fields(stream.next().await?)?, 3) == 1,
-            "a watch is not created"
-        );
-    }
-    Ok(stream)
+    let request =
+        WatchCreateRequest { key: key.into(), range_end: range_end.into(), ..Default::default() };
+    let connection = Connection::open(leader(cluster).await?).await?;
+    etcd::watch(&connection, &request, count).await
 }
 
 async fn leader(cluster: &Cluster) -> Result<&str> {
@@ -168,7 +169,7 @@ async fn latency(cluster: &Cluster, subject: &Subject) -> Result<f64> {
         };
         let event = async {
             if let Some(stream) = &mut stream {
-                stream.next().await?;
+                stream.next::<Empty>().await?;
             } else if let Some(watch) = &mut watch {
                 while !matches!(watch.next().await?, Event::Commit(..)) {}
             }
@@ -182,7 +183,8 @@ async fn latency(cluster: &Cluster, subject: &Subject) -> Result<f64> {
 
 /// A watcher at the HTTP port, behind its first mark.
 async fn listen(cluster: &Cluster, query: &str) -> Result<TcpStream> {
-    let (mut stream, mut seen) = (TcpStream::connect(cluster.gate()).await?, Vec::<u8>::new());
+    let (mut stream, mut seen) =
+        (TcpStream::connect(&cluster.frontends()[0]).await?, Vec::<u8>::new());
     stream.write_all(format!("GET /v1/watch?{query} HTTP/1.0\r\n\r\n").as_bytes()).await?;
     while !seen.ends_with(b"}\n\n") {
         ensure!(
@@ -205,10 +207,8 @@ async fn fan_out(cluster: &Cluster) -> Result<f64> {
             let mut stream: Stream = etcd_watches(cluster, &Subject::prefix("f/"), share).await?;
             tasks.spawn(async move {
                 loop {
-                    let events = grpc::fields(stream.next().await?)?
-                        .into_iter()
-                        .filter(|(field, _)| *field == 11);
-                    count.fetch_add(events.count() as u64, Ordering::Relaxed);
+                    let response: EncodedEvents = stream.next().await?;
+                    count.fetch_add(response.events.len() as u64, Ordering::Relaxed);
                 }
             });
         } else {
@@ -250,22 +250,16 @@ async fn handovers(cluster: &Cluster) -> Result<f64> {
         let (count, name): (Count, Bytes) = (Arc::clone(&count), name.clone());
         if cluster.kind() == Kind::Etcd {
             let etcd: Connection = Connection::open(leader(cluster).await?).await?;
-            let granted =
-                etcd.call("/etcdserverpb.Lease/LeaseGrant", &Message::new().number(1, 10)).await?;
-            let lock: Message =
-                Message::new().bytes(1, &name).number(2, grpc::number(&grpc::fields(granted)?, 2));
+            let grant = LeaseGrantRequest { ttl: 10, id: 0 };
+            let lease: LeaseResponse = etcd.call("/etcdserverpb.Lease/LeaseGrant", &grant).await?;
+            // A lock request has the same fields.
+            let lock = CampaignRequest { name, lease: lease.id, ..Default::default() };
             tasks.spawn(async move {
                 loop {
-                    let key = grpc::bytes(
-                        &grpc::fields(etcd.call("/v3lockpb.Lock/Lock", &lock).await?)?,
-                        2,
-                    );
+                    let held: LockResponse = etcd.call("/v3lockpb.Lock/Lock", &lock).await?;
                     count.fetch_add(1, Ordering::Relaxed);
-                    etcd.call(
-                        "/v3lockpb.Lock/Unlock",
-                        &Message::new().bytes(1, &key.context("no key")?),
-                    )
-                    .await?;
+                    let unlock = UnlockRequest { key: held.key };
+                    etcd.call::<Empty>("/v3lockpb.Lock/Unlock", &unlock).await?;
                 }
             });
         } else {

@@ -31,7 +31,7 @@ pub(super) async fn measure(
         .output()?;
     ensure!(made.status.success(), "{made:?}");
     // The benchmark itself asks for the leaders without TLS.
-    let mut options: Vec<String> = vec!["--auto-upgrade".into(), "--allow-plain-clients".into()];
+    let mut options: Vec<String> = vec!["--allow-plain-clients".into()];
     options.push(format!("--retention={}", RETENTION.as_secs()));
     options.push(format!("--tls={}/node", certificates.path().display()));
     let secure =
@@ -72,8 +72,7 @@ pub(super) async fn measure(
             shuffler.shuffle(&mut order);
             for side in order {
                 let measured =
-                    load::measure(&clients[side], &keys, Operation::Put, TURN, || ()).await;
-                ensure!(measured.failure_count == 0, "puts have failed");
+                    load::measure(&clients[side], &keys, Operation::Put, TURN, || ()).await?;
                 rates[side].push(measured.rate);
             }
         }
