@@ -369,6 +369,7 @@ fn fewer_replicas_never_leave_a_shard_on_dead_nodes() {
     };
     // These nodes count as reachable for a moment, so the change is probably accepted. The moves must then wait.
     (3..5).for_each(|at| cluster.kill(at));
+    thread::sleep(kv_core::node::REACHABLE_WITHIN / 3);
     _ = set_replicas(&cluster).output();
     thread::sleep(kv_core::node::REACHABLE_WITHIN * 2);
     write_all(&cluster);

@@ -8,6 +8,7 @@
 use alloc::collections::BTreeSet;
 use alloc::format;
 use alloc::string::ToString as _;
+use core::time::Duration;
 
 use super::upgrade::Upgrade;
 use super::{handover, zones};
@@ -170,8 +171,12 @@ fn check_replica_moves(core: &Core, count: u32) -> Result<(), Refusal> {
 }
 
 /// The nodes from which this one has heard lately, and this node itself.
-pub(super) fn reachable(core: &Core) -> BTreeSet<NodeId> {
-    let is_heard = |link: &Link| link.heard_at.is_some_and(|at| core.now <= at + REACHABLE_WITHIN);
+fn reachable(core: &Core) -> BTreeSet<NodeId> {
+    heard_within(core, REACHABLE_WITHIN)
+}
+
+pub(super) fn heard_within(core: &Core, time: Duration) -> BTreeSet<NodeId> {
+    let is_heard = |link: &Link| link.heard_at.is_some_and(|at| core.now <= at + time);
     let heard = core.links.iter().filter(|(_, link)| is_heard(link)).map(|(node, _)| *node);
     heard.chain([core.config.id]).collect()
 }
