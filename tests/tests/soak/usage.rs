@@ -48,12 +48,12 @@ impl Usage {
     }
 }
 
-/// Compares peaks, because compactions and restarts make each resource a sawtooth. A steady leak from zero doubles the
-/// peak of the first half by the end.
+/// Compares the two quarters after the first hour, which is the longest retention period. It takes their means, because
+/// restarts make each resource a sawtooth, and a compaction can double disk use for a moment.
 fn levels_off(samples: &[u64]) -> bool {
-    let first_half = samples[..samples.len() / 2].iter().max().unwrap();
-    let last_quarter = samples[samples.len() * 3 / 4..].iter().max().unwrap();
-    last_quarter * 4 <= first_half * 5
+    let mut quarters = samples.rchunks(samples.len() / 4).map(|quarter| quarter.iter().sum::<u64>());
+    let (last, before) = (quarters.next().unwrap(), quarters.next().unwrap());
+    last * 10 <= before * 11
 }
 
 /// Files can disappear while they are counted.
@@ -65,7 +65,7 @@ fn disk_bytes(path: &Path) -> u64 {
 
 #[test]
 fn a_sawtooth_levels_off_and_a_leak_beneath_it_does_not() {
-    let samples = |leak: u64| Vec::from_iter((0..200).map(|at| 1_000 + at % 20 * 30 + at * leak));
+    let samples = |leak: u64| Vec::from_iter((0..200).map(|at| 1_000 + at % 25 * 30 + at * leak));
     assert!(levels_off(&samples(0)));
     assert!(!levels_off(&samples(6)));
 }
