@@ -16,7 +16,11 @@
 //! let mut events = watch.into_stream();
 //! while let Some(event) = events.try_next().await? {
 //!     match event {
-//!         Event::Snapshot(keys) => println!("{} existing keys", keys.len()),
+//!         Event::Snapshot(page) => {
+//!             for (_version, existing) in page {
+//!                 println!("{:?}: {:?}", existing.key, existing.value);
+//!             }
+//!         }
 //!         Event::Commit(commit, _cursor) => {
 //!             for change in commit.changes {
 //!                 println!("{} {:?}: {:?}", change.effect(), change.key, change.value);
@@ -101,7 +105,7 @@ impl Client {
     ///
     /// # Errors
     /// [`ErrorKind::NoFeed`](crate::ErrorKind::NoFeed) if the keyspace's change feed is off.
-    /// Also fails if a cursor is too old or belongs to another watch.
+    /// Also fails if a cursor belongs to another watch. A cursor that is too old may be reported only when you read.
     #[doc(alias = "subscribe")]
     pub async fn watch(&self, subject: Subject, start: Start) -> Result<Watch, ClientError> {
         kv_watch::Watch::begin(self.clone(), self.keyspace, subject, start).await.map(Watch)

@@ -22,6 +22,7 @@
 //! ```
 
 mod output;
+mod readable;
 
 use std::any::type_name;
 
@@ -34,14 +35,16 @@ pub use output::{bytes, index, index_check};
 
 use crate::{Client, ClientError, ErrorKind, Found, Snapshot, Timestamp, Transaction};
 
-/// Serializes a value as JSON. JSON has no NaN or infinity, so `serde_json` writes those as `null`.
+/// Serializes a value as JSON.
 ///
 /// # Errors
-/// [`ErrorKind::Json`] if the value has no JSON form, such as a map with keys that are not strings or numbers.
+/// [`ErrorKind::Json`] if the value could not be read back: it contains NaN or an infinity, is nested more than 127
+/// levels deep, or has a map with keys that are not strings or numbers.
 pub fn encode<T: Serialize + ?Sized>(value: &T) -> Result<Bytes, ClientError> {
     let failure = |error| format!("cannot write {} as JSON: {error}", type_name::<T>());
     let json =
         serde_json::to_vec(value).map_err(|error| ErrorKind::Json.because(failure(error)))?;
+    readable::check(value, &json).map_err(|error| ErrorKind::Json.because(failure(error)))?;
     Ok(json.into())
 }
 
@@ -50,10 +53,13 @@ pub fn encode<T: Serialize + ?Sized>(value: &T) -> Result<Bytes, ClientError> {
 /// # Errors
 /// [`ErrorKind::Json`] if the bytes are not JSON, or do not fit `T`.
 pub fn decode<T: DeserializeOwned>(json: impl AsRef<[u8]>) -> Result<T, ClientError> {
-    let failure =
-        |error| format!("cannot read the value as JSON for {}: {error}", type_name::<T>());
-    serde_json::from_slice(json.as_ref())
-        .map_err(|error| ErrorKind::Json.because(failure(error)).into())
+    serde_json::from_slice(json.as_ref()).map_err(|error| {
+        let message: String = error.to_string();
+        // What serde found comes first. It quotes the stored value, which may be a secret, and errors end up in logs.
+        let expected = message.rfind(", expected ").map_or(&message[..], |at| &message[at + 2..]);
+        let text = format!("cannot read the value as JSON for {}: {expected}", type_name::<T>());
+        ErrorKind::Json.because(text).into()
+    })
 }
 
 fn decode_found<T: DeserializeOwned>(found: Option<Found>) -> Result<Option<T>, ClientError> {

@@ -53,9 +53,11 @@
 //! # }
 //! ```
 
+mod claim;
 pub(crate) mod guard;
 
 use std::future::pending;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -73,6 +75,7 @@ pub use kv_watch::{LEASE_KEYS_MAX, LeaseInfo, LeaseSummary, LockSummary, Place};
 
 use crate::runtime::{self, Spawner};
 use crate::{Client, ClientError, Transaction};
+use claim::{Claims, Share};
 
 /// The pause after an error that may pass.
 const PAUSE: Duration = Duration::from_millis(100);
@@ -91,6 +94,7 @@ pub struct Lease {
     id: LeaseId,
     /// The earliest expiry. The task that renews drops its side when the lease is lost, and ends with this side.
     kept: watch::Receiver<std::time::Instant>,
+    claims: Arc<Claims>,
 }
 
 /// A distributed lock that you hold.
@@ -100,10 +104,8 @@ pub struct Lease {
 #[derive(Debug)]
 #[must_use = "the lock is released when this is dropped"]
 pub struct Lock {
-    lease: Lease,
+    share: Share,
     place: Place,
-    /// None once it is released.
-    runtime: Option<Spawner>,
 }
 
 /// # Leases and locks
@@ -137,7 +139,7 @@ impl Client {
             };
             race(keeper.closed(), own.keep_with(id, ttl, since, extend)).await;
         });
-        Ok(Lease { leases, id, kept })
+        Ok(Lease { leases, id, kept, claims: Arc::default() })
     }
 
     /// Creates a lease that you must [renew](kv_watch::Leases::renew) yourself.
@@ -214,9 +216,10 @@ impl Lease {
         while kept.changed().await.is_ok() {}
     }
 
-    /// Returns whether [`Lease::lost`] would return at once.
+    /// Returns whether the lease is known to have ended, or [may have expired](Lease::valid_until).
     pub fn is_lost(&self) -> bool {
-        self.kept.has_changed().is_err()
+        // After a pause of the process, the task that renews may not have run yet.
+        self.kept.has_changed().is_err() || self.valid_until() <= std::time::Instant::now()
     }
 
     /// Returns the earliest time at which the lease can expire, which each renewal extends. It can be revoked sooner.
@@ -253,7 +256,8 @@ impl Lease {
 
     /// Acquires a lock, waiting for as long as it takes. Waiters get it in arrival order.
     ///
-    /// Tasks that share a lease also share its locks, so tasks that must exclude each other need a lease each.
+    /// Tasks that must exclude each other need a lease each. Locks are reentrant for a lease: locking again returns
+    /// another handle with the same token and value, and the lock is released with the last handle.
     ///
     /// # Errors
     /// [`ErrorKind::NoLease`] if the lease is lost while waiting.
@@ -262,7 +266,7 @@ impl Lease {
     }
 
     /// Acquires a lock, or returns `None` if another lease still holds it after `wait`. A free lock is always acquired,
-    /// however slow the cluster is, so you can pass [`Duration::ZERO`].
+    /// however slow the cluster is, so you can pass [`Duration::ZERO`]. During an outage, this therefore waits longer.
     ///
     /// # Errors
     /// Those of [`Lease::lock`].
@@ -310,7 +314,6 @@ impl Lease {
         };
         match race(turn, last_check).await? {
             true => Ok(Some(lock)),
-            // Not in the background, where it could release the place that the caller's next attempt has reused.
             false => lock.release().await.map(|()| None),
         }
     }
@@ -320,9 +323,8 @@ impl Lease {
         let (lease, name): (Self, Key) = (self.clone(), self.leases.store.qualified(name));
         // A task of its own, so that a place is given up even if the caller leaves during the commit.
         let entering = runtime::spawn(async move {
-            let place: Place =
-                lease.insist(|| lease.leases.enter(&name, lease.id, value.clone())).await?;
-            Ok::<Lock, ClientError>(Lock { lease, place, runtime: Some(Spawner::current()) })
+            let (share, place) = Share::enter(lease, name, value).await?;
+            Ok::<Lock, ClientError>(Lock { share, place })
         });
         entering.await.map_err(|_| ClientError::Closed)?
     }
@@ -401,27 +403,17 @@ impl Lock {
 
     /// [`Lock::lost`] without borrowing the lock. The future keeps the lease alive.
     pub(crate) fn loss(&self) -> impl Future<Output = ()> + Send + 'static {
-        let (lease, place) = (self.lease.clone(), self.place.clone());
+        let (lease, place) = (self.share.lease.clone(), self.place.clone());
         async move { lease.lose(&place).await }
     }
 
     /// Releases the lock, so that the next waiter gets it.
     ///
     /// # Errors
-    /// Fails if the lease is lost. The lock is then released when the lease expires.
+    /// During an outage this keeps trying, and fails once the lease is lost. The lock then ends with the lease.
     #[doc(alias = "unlock")]
-    pub async fn release(mut self) -> Result<(), ClientError> {
-        let result: Result<(), ClientError> = self.lease.leave(&self.place).await;
-        self.runtime = None;
-        result
-    }
-}
-
-impl Drop for Lock {
-    fn drop(&mut self) {
-        let Some(runtime) = self.runtime.take() else { return };
-        let (lease, place): (Lease, Place) = (self.lease.clone(), self.place.clone());
-        runtime.spawn(async move { _ = lease.leave(&place).await });
+    pub async fn release(self) -> Result<(), ClientError> {
+        self.share.release().await
     }
 }
 

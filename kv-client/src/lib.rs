@@ -1,7 +1,9 @@
 //! The Rust client of kv, a distributed key-value store with strictly serializable transactions.
 //!
 //! [`Client`] is the async client for tokio, and [`blocking::Client`] has the same methods for code without a runtime.
-//! To try the examples, run `kv-node dev`, which starts a local cluster on ports 7101 to 7103.
+//! Add it to your project with `cargo add --git URL kv-client`, where `URL` is this repository; the crate of that name on
+//! crates.io is unrelated. Some examples also use `tokio`, `serde` and `futures-util`.
+//! To try them, run `kv-node dev`, which starts a local cluster on ports 7101 to 7103.
 //!
 //! # Connect, write and read
 //!
@@ -82,7 +84,8 @@
 //! # Timeouts
 //!
 //! Every call has a timeout of 10 seconds, which includes connecting and all retries. Change it with
-//! [`Client::with_deadline`]. Calls that exist to wait, such as taking a lock or reading a watch, have none.
+//! [`Client::with_deadline`]. The exceptions wait through outages: reading a watch as a stream, and taking or releasing a lock,
+//! which give up when their lease is lost.
 //!
 //! Prefer that to `tokio::time::timeout`. Dropping a future does not cancel its write, and you would not learn the outcome.
 //!

@@ -63,6 +63,12 @@ impl Transaction {
         engine: &Engine,
         work: impl AsyncFnOnce(&mut Session) -> Result<T, ClientError>,
     ) -> Result<T, ClientError> {
+        // A session sees only its own writes, and would overwrite the others.
+        let has_updated: bool = self.updated.lock().is_ok_and(|keys| !keys.is_empty());
+        if std::mem::replace(&mut self.has_written, true) || has_updated {
+            let text = "SQL can run only once in a transaction, and before any other write";
+            return Err(crate::ErrorKind::Invalid.because(text).into());
+        }
         let mut session: Session = self.client.sql_with(engine);
         session.attach(self.handle);
         let result: Result<T, ClientError> = work(&mut session).await;

@@ -35,6 +35,8 @@ pub struct Transaction {
     pub(crate) handle: TxnHandle,
     /// True after a commit or rollback, or an attempt at one.
     is_over: bool,
+    /// True once this attempt has put or deleted a key, or run SQL.
+    pub(crate) has_written: bool,
     /// True if a step reported that the transaction was aborted.
     pub(crate) is_aborted: Arc<AtomicBool>,
     /// The keys that this attempt or an earlier one has written. A retry reads them for update, because all
@@ -54,6 +56,7 @@ impl Transaction {
             client,
             handle,
             is_over: false,
+            has_written: false,
             is_aborted: Arc::default(),
             written: BTreeSet::new(),
             updated: Arc::default(),
@@ -62,9 +65,13 @@ impl Transaction {
     }
 
     /// Switches the following operations to the keyspace of `other`, so that one transaction can span keyspaces.
-    /// `other` must be a client of the same cluster; see [`Client::keyspace`].
+    /// `other` must be a client of the same cluster; see [`Client::keyspace`]. If it is [fenced](Client::with_guard), so is the
+    /// transaction.
     pub fn use_keyspace_of(&mut self, other: &Client) {
         self.client.keyspace = other.keyspace;
+        if let Some(guard) = &other.guard {
+            self.client.add_guard(guard);
+        }
     }
 
     /// Reads a key under a shared lock, which blocks writers. Returns `None` if the key does not exist.
@@ -229,6 +236,7 @@ impl Transaction {
     /// Carries out a step.
     pub(crate) async fn call(&mut self, op: TxnOp) -> Reply {
         if let TxnOp::Put { key, .. } | TxnOp::Delete { key } = &op {
+            self.has_written = true;
             self.written.insert(key.bytes.clone());
             if let Some(attached) = self.attached.get_mut(&self.client.qualified(key.bytes.clone()))
             {

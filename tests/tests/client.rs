@@ -7,7 +7,7 @@ use std::time::Duration;
 use futures_util::{StreamExt as _, TryStreamExt as _};
 use kv_client::feeds::{Event, Feed, Start, Subject};
 use kv_client::{
-    Bytes, Client, ClientError, ErrorKind, KeyRange, PageLimit, Row, Timestamp, WriteBatch,
+    Bytes, Client, ClientError, ErrorKind, KeyRange, PageLimit, Row, Timestamp, WriteBatch, json,
 };
 use kv_tests::cluster::Cluster;
 use kv_tests::wait;
@@ -188,4 +188,74 @@ fn a_blocking_lease_is_renewed_while_its_thread_sleeps_and_expires_once_dropped(
     // The task that monitors a lock must not keep its lease alive.
     drop((lease, lock));
     wait::until("the key expires", || client.get("worker").unwrap().is_none().then_some(()));
+}
+
+#[test]
+fn json_that_could_not_be_read_back_is_rejected_and_errors_quote_no_value() {
+    let nested = |depth: usize| {
+        (0..depth).fold(serde_json::Value::Null, |inner, _| serde_json::json!([inner]))
+    };
+    assert_eq!(
+        json::decode::<serde_json::Value>(json::encode(&nested(127)).unwrap()).unwrap(),
+        nested(127)
+    );
+    assert_eq!(kind(json::encode(&nested(128))), Some(ErrorKind::Json));
+    assert_eq!(
+        kind(json::encode(&BTreeMap::from([("a", (1, Some(f32::NAN)))]))),
+        Some(ErrorKind::Json)
+    );
+    assert_eq!(json::encode(&(None::<f64>, 1.5)).unwrap(), "[null,1.5]");
+    let error = json::decode::<u32>(r#""hunter2""#).unwrap_err().to_string();
+    assert!(error.contains("expected u32") && !error.contains("hunter2"), "{error}");
+}
+
+#[test]
+fn a_lock_is_released_with_its_last_handle_and_before_its_lease_locks_again() {
+    let cluster = Cluster::start(1);
+    let client = cluster.client();
+    let (lease, rival) = (client.lease(TTL).unwrap(), client.lease(TTL).unwrap());
+    let outer = lease.lock("job").unwrap();
+    lease.lock("job").unwrap().release().unwrap();
+    assert!(rival.try_lock("job", Duration::ZERO).unwrap().is_none());
+
+    let mut lock = outer;
+    for _ in 0..20 {
+        let previous = lock.token();
+        drop(lock);
+        lock = lease.lock("job").unwrap();
+        // The old place would be taken away by the release that is still on its way.
+        assert!(lock.token() > previous);
+    }
+}
+
+#[test]
+fn a_fence_survives_another_guard_and_a_switch_of_keyspaces() {
+    let cluster = Cluster::start(1);
+    let client = cluster.client();
+    let lease = client.lease(TTL).unwrap();
+    let (old, held) = (lease.lock("old").unwrap(), lease.lock("held").unwrap());
+    let stale = client.with_guard(client.qualified("old"), old.token());
+    old.release().unwrap();
+    let both = stale.with_guard(client.qualified("held"), held.token());
+    assert_eq!(kind(both.put("k", "v")), Some(ErrorKind::NotHolder));
+    let result = client.transact(|txn| {
+        txn.use_keyspace_of(&stale);
+        txn.put("k", "v")
+    });
+    assert_eq!(kind(result), Some(ErrorKind::NotHolder));
+    let again = lease.lock("old").unwrap();
+    both.with_guard(client.qualified("old"), again.token()).put("k", "v").unwrap();
+}
+
+#[tokio::test]
+async fn embedded_sql_neither_overwrites_nor_commits_its_transaction() {
+    let cluster = thread::spawn(|| Cluster::start(1)).join().unwrap();
+    let client = Client::connect(vec![cluster.endpoints()]).unwrap();
+    let engine = kv_client::sql::Engine::default();
+    let mut txn = client.begin().await.unwrap();
+    let commit = txn.with_sql(&engine, async |sql| Ok(sql.query("COMMIT", &[]).await.is_ok()));
+    assert!(!commit.await.unwrap());
+    let mut txn = client.begin().await.unwrap();
+    txn.put("k", "v").await.unwrap();
+    assert_eq!(kind(txn.with_sql(&engine, async |_| Ok(())).await), Some(ErrorKind::Invalid));
 }

@@ -39,6 +39,7 @@ pub struct Lease {
 #[must_use = "the lock is released when this is dropped"]
 pub struct Lock {
     lock: leases::Lock,
+    lease: leases::Lease,
     /// A task drops the sender when the lock is lost, and ends when this is dropped. Noticing a loss takes round
     /// trips, so it could not be left to a caller who only checks now and then.
     held: watch::Receiver<()>,
@@ -148,14 +149,14 @@ impl Lease {
 
     /// Waits up to `timeout` for the lease to be [lost](leases::Lease::lost), and returns whether it is.
     pub fn wait_until_lost(&self, timeout: Duration) -> bool {
-        within(&self.runtime, timeout, self.lease.lost()).is_some()
+        self.is_lost() || within(&self.runtime, timeout, self.lease.lost()).is_some()
     }
 
     fn monitor(&self, lock: leases::Lock) -> Lock {
         let (sender, held) = watch::channel(());
         let loss = lock.loss();
         self.runtime.spawn(async move { race(sender.closed(), loss).await });
-        Lock { lock, held, runtime: self.runtime.clone() }
+        Lock { lock, lease: self.lease.clone(), held, runtime: self.runtime.clone() }
     }
 }
 
@@ -168,12 +169,12 @@ impl Lock {
     /// Returns whether the lock is known to be [lost](leases::Lock::lost). That can be noticed late, so fence your
     /// writes with the [token](Lock::token).
     pub fn is_lost(&self) -> bool {
-        self.held.has_changed().is_err()
+        self.held.has_changed().is_err() || self.lease.is_lost()
     }
 
     /// Waits up to `timeout` for the lock to be [lost](leases::Lock::lost), and returns whether it is.
     pub fn wait_until_lost(&self, timeout: Duration) -> bool {
-        within(&self.runtime, timeout, self.held.clone().changed()).is_some()
+        self.is_lost() || within(&self.runtime, timeout, self.held.clone().changed()).is_some()
     }
 
     forward! {

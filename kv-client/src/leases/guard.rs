@@ -3,6 +3,7 @@
 //! The guard applies where calls leave the client, so no kind of write can forget it. A transaction checks the token
 //! before it commits, any other write of keys becomes a transaction, and changes that cannot be one are rejected.
 
+use std::collections::BTreeMap;
 use std::pin::Pin;
 use std::sync::Arc;
 
@@ -20,25 +21,29 @@ use crate::driver::{self, Reply};
 use crate::transaction::Attempts;
 use crate::{Client, ClientError, Transaction};
 
-/// A lock and the fencing token that must hold it.
+/// The fencing token that must hold each lock.
 #[derive(Debug)]
-pub(crate) struct Guard {
-    lock: Key,
-    token: Timestamp,
-}
+pub(crate) struct Guard(BTreeMap<Key, Timestamp>);
 
 /// # Fenced writes
 impl Client {
     /// Returns a handle whose writes commit only while the fencing token `token` holds `lock`, a
     /// [qualified](Client::qualified) name. Otherwise they fail with [`ErrorKind::NotHolder`].
     ///
+    /// Guards for different locks add up, and a new token for the same lock replaces the old one.
     /// Writes to eventual keyspaces and administrative changes cannot be fenced, so this handle rejects them.
     #[doc(alias = "fence")]
     #[must_use]
     pub fn with_guard(&self, lock: Key, token: Timestamp) -> Self {
         let mut client: Self = self.clone();
-        client.guard = Some(Arc::new(Guard { lock, token }));
+        client.add_guard(&Guard([(lock, token)].into()));
         client
+    }
+
+    pub(crate) fn add_guard(&mut self, more: &Guard) {
+        let mut tokens = self.guard.as_ref().map(|guard| guard.0.clone()).unwrap_or_default();
+        tokens.extend(more.0.clone());
+        self.guard = Some(Arc::new(Guard(tokens)));
     }
 
     /// Returns whether this handle comes from [`Client::with_guard`].
@@ -63,8 +68,12 @@ impl Guard {
     async fn dispatch(&self, client: Client, call: Call) -> Reply {
         match &call {
             Call::Txn { txn, op: TxnOp::Commit } => {
-                let checked =
-                    async { client.leases().await?.guard(*txn, &self.lock, self.token).await };
+                let checked = async {
+                    for (lock, token) in &self.0 {
+                        client.leases().await?.guard(*txn, lock, *token).await?;
+                    }
+                    Ok(())
+                };
                 if let Err(error) = checked.await {
                     _ = client.send(Call::Txn { txn: *txn, op: TxnOp::Rollback }).await;
                     return Err(error);
@@ -138,7 +147,8 @@ impl Guard {
         client: &Client,
         attempt: impl Fn(Transaction) -> F,
     ) -> Result<T, ClientError> {
-        let guarded: Client = client.with_guard(self.lock.clone(), self.token);
+        let mut guarded: Client = client.clone();
+        guarded.add_guard(self);
         let mut attempts = Attempts::new(client, u32::MAX);
         loop {
             let (result, txn) = attempt(guarded.attempt(&attempts).await?).await;

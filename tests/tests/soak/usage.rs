@@ -51,7 +51,8 @@ impl Usage {
 /// Compares the two quarters after the first hour, which is the longest retention period. It takes their means, because
 /// restarts make each resource a sawtooth, and a compaction can double disk use for a moment.
 fn levels_off(samples: &[u64]) -> bool {
-    let mut quarters = samples.rchunks(samples.len() / 4).map(|quarter| quarter.iter().sum::<u64>());
+    let mut quarters =
+        samples.rchunks(samples.len() / 4).map(|quarter| quarter.iter().sum::<u64>());
     let (last, before) = (quarters.next().unwrap(), quarters.next().unwrap());
     last * 10 <= before * 11
 }

@@ -67,6 +67,7 @@ impl Engine {
             link: Link { store, keyspace, is_interrupted: Arc::default() },
             engine: self.clone(),
             state: State::Idle,
+            is_attached: false,
         }
     }
 
@@ -89,12 +90,19 @@ pub struct Session<S: Store> {
     link: Link<S>,
     engine: Engine,
     state: State<S>,
+    /// True if the transaction belongs to the caller, who ends it.
+    is_attached: bool,
 }
 
 impl<S: Store> Session<S> {
     /// Executes subsequent statements in the caller's transaction, which must not have written any row yet.
     #[doc(hidden)]
     pub fn attach(&mut self, txn: TxnHandle) {
+        self.open(txn);
+        self.is_attached = true;
+    }
+
+    fn open(&mut self, txn: TxnHandle) {
         self.state = State::Open(Transaction::interactive(&self.link, txn, &self.engine.memory));
     }
 
@@ -161,6 +169,9 @@ impl<S: Store> Session<S> {
             ));
         }
         match (&statement.command, &self.state) {
+            (Command::Commit | Command::Rollback, _) if self.is_attached => {
+                refuse("this SQL is part of another transaction, which it cannot end")
+            }
             (Command::Commit | Command::Rollback, State::Idle) => {
                 refuse("no transaction is open; start one with BEGIN")
             }
@@ -183,7 +194,7 @@ impl<S: Store> Session<S> {
                 // If this fails, a script that goes on must not write without its transaction.
                 self.state = State::Failed;
                 let handle = self.link.begin(Age::from_unix_time(self.link.unix_time())).await?;
-                self.attach(handle);
+                self.open(handle);
                 Ok(Rows::default())
             }
             (Command::Define { .. }, State::Open(_)) => refuse(
