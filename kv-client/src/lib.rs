@@ -23,9 +23,8 @@
 //! ```
 //!
 //! One address is enough to discover the cluster; list several so that your application can start while a node is down.
-//! For TLS and authentication, see [`access`].
 //!
-//! Keys and values are bytes. You can pass a `String`, a `Vec<u8>`, [`Bytes`] or a string literal; copy a borrowed `&str`
+//! Keys and values are bytes. You can pass a `String`, a `Vec<u8>`, `Bytes` or a string literal; copy a borrowed `&str`
 //! with `to_owned()`. Every write gets a *version*, a [`Timestamp`] that is higher than all earlier versions of the key.
 //! Reads are linearizable: they see every write that was acknowledged before they began.
 //!
@@ -35,7 +34,7 @@
 //! The keys can be on any shards. This one stores its values as [JSON](json):
 //!
 //! ```no_run
-//! #[derive(Default, serde::Serialize, serde::Deserialize)]
+//! #[derive(serde::Serialize, serde::Deserialize)]
 //! struct Account {
 //!     balance: u64,
 //! }
@@ -43,8 +42,9 @@
 //! # async fn example(client: kv_client::Client) -> Result<(), kv_client::ClientError> {
 //! let is_paid = client
 //!     .transact(async |txn| {
-//!         let mut ann: Account = txn.get_json_for_update("account/ann").await?.unwrap_or_default();
-//!         let mut bob: Account = txn.get_json_for_update("account/bob").await?.unwrap_or_default();
+//!         let ann: Option<Account> = txn.get_json_for_update("account/ann").await?;
+//!         let bob: Option<Account> = txn.get_json_for_update("account/bob").await?;
+//!         let (Some(mut ann), Some(mut bob)) = (ann, bob) else { return Ok(false) };
 //!         if ann.balance < 30 {
 //!             return Ok(false);
 //!         }
@@ -72,6 +72,7 @@
 //! | take a distributed lock, elect a leader, or delete keys when their owner dies | [`leases`] |
 //! | find keys by their content | [`indexes`], [`sql`] |
 //! | read from a follower | [`Client::get_with`] |
+//! | use TLS, passwords or tokens | [`Client::connect_with`], [`access`] |
 //! | keep applications apart | [`Client::keyspace`] |
 //! | test your application under faults | the `kv-sim` crate, which runs this client in a simulation |
 //!
@@ -80,6 +81,8 @@
 //! You do not need a pool. Create one [`Client`] and clone it: clones are cheap, and share one background task with one
 //! connection per node, over which all concurrent calls are multiplexed. The client opens connections when it needs
 //! them, reopens broken ones, and finds new nodes and leaders by itself.
+//!
+//! There is no pipeline API either: calls that run concurrently, as with `join!`, are pipelined, in no particular order.
 //!
 //! # Timeouts
 //!
@@ -105,10 +108,10 @@
 //! # async fn example(client: kv_client::Client) {
 //! match client.with_deadline(Duration::from_secs(2)).counter("visits").add(1).await {
 //!     Ok(count) => println!("visit {count}"),
-//!     Err(error) if error.is_outcome_unknown() => println!("a retry might count twice: {error}"),
-//!     Err(error) if error.is_retryable() => println!("nothing was changed; retry later: {error}"),
-//!     Err(error) if error.kind() == Some(ErrorKind::NotAnInteger) => println!("not a counter"),
-//!     Err(error) => println!("nothing was changed, and a retry would fail too: {error}"),
+//!     Err(error) if error.is_outcome_unknown() => println!("a retry may count twice"),
+//!     Err(error) if error.is_retryable() => println!("nothing changed; retry later"),
+//!     Err(error) if error.kind() == Some(ErrorKind::NotAnInteger) => println!("{error}"),
+//!     Err(error) => println!("nothing changed, and a retry would fail too: {error}"),
 //! }
 //! # }
 //! ```
