@@ -138,6 +138,11 @@ impl Catalogs {
         }
     }
 
+    /// The monotonic clock may have jumped, so the gap does not count toward the retention of dropped keyspaces.
+    pub(super) fn on_gap(&mut self, length: Duration) {
+        self.retired_at.values_mut().for_each(|at| *at = *at + length);
+    }
+
     /// Proposes the newest catalog in the shards that this node leads, and reports on them.
     fn follow_catalog(&mut self, core: &mut Core) -> KeyspaceMessage {
         let led =

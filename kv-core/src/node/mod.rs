@@ -179,6 +179,7 @@ impl Node {
         self.core.advance(now);
         if self.core.notice_gap(before) {
             self.oracle.on_gap();
+            self.catalogs.on_gap(self.core.now.saturating_since(before));
         }
     }
 

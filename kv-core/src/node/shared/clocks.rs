@@ -9,8 +9,8 @@
 //! readings, and no clock is enough by itself in a cluster of several. Once found, the agreed time moves on by the
 //! monotonic clock, and so outlasts the loss of a voter.
 //!
-//! The monotonic clock can be wrong too, as when a virtual machine resumes on another host. All readings would jump with
-//! it, and so confirm the jump. After a long gap between two steps, the node therefore waits for new readings.
+//! The monotonic clock can be wrong too, as when a virtual machine resumes on another host. All readings would jump
+//! with it, and so confirm the jump. After a long gap between two steps, the node therefore waits for new readings.
 
 use alloc::vec::Vec;
 use core::time::Duration;
@@ -56,6 +56,8 @@ pub(crate) struct OtherClocks {
     cluster: Option<i64>,
     /// The last jump of the own clock.
     pub(crate) jumped_at: Instant,
+    /// The end of the last gap between two steps.
+    pub(crate) gap_at: Option<Instant>,
     /// True from a gap until the next reading. The old readings are still the best guess for that long.
     has_gap: bool,
     told_at: SortedMap<NodeId, Instant>,
@@ -91,6 +93,7 @@ impl Core {
         if self.now < before + GAP_MIN.max(self.config.timings.heartbeat * 4) {
             return false;
         }
+        self.other_clocks.gap_at = Some(self.now);
         self.other_clocks.has_gap = true;
         self.other_clocks.cluster = None;
         self.forget_agreement(self.now);

@@ -394,8 +394,8 @@ impl Oracle {
         self.raised_at = core.now;
     }
 
-    /// The monotonic clock may have jumped, and the issuer would follow it. A new issuer starts from the bound, once the
-    /// other clocks are known again.
+    /// The monotonic clock may have jumped, and the issuer would follow it. A new issuer starts from the bound, once
+    /// the other clocks are known again.
     pub(crate) fn on_gap(&mut self) {
         (self.issuer, self.raising) = (None, None);
     }

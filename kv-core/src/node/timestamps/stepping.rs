@@ -84,6 +84,12 @@ impl Stepping {
         if may_be_stale && !(is_agreed && can_step(core)) {
             return None;
         }
+        // Until new readings arrive, the old ones confirm a jump of the monotonic clock.
+        let is_after_gap =
+            core.other_clocks.gap_at.is_some_and(|at| core.now < at + AGREEMENT_WAIT);
+        if is_after_gap && !is_agreed {
+            return None;
+        }
         if !can_step(core) {
             return Some(Command::RaiseBound(raise));
         }
