@@ -126,13 +126,40 @@ fn a_node_that_stands_in_keeps_the_write_over_a_restart_until_all_homes_have_it(
     assert_eq!(cluster.node(other).report().stray_count, 0);
 }
 
+fn fill(cluster: &mut Cluster, node: NodeId) {
+    cluster.input(node, Input::Stored(StorageReply::Space { is_full: true }));
+    cluster.input(node, Input::Stored(StorageReply::Scarce { is_scarce: true }));
+}
+
+#[test]
+fn a_full_node_leaves_scans_to_a_home_that_has_the_writes() {
+    let (mut cluster, key, [first, second, _]) = start();
+    let shard = kv_core::ring::shard_of(&key, cluster.node(first).map().unwrap().shard_count());
+    let answers_scan = |cluster: &mut Cluster, node: NodeId| {
+        let (range, limit) = (KeyRange::from(..).within(key.keyspace), PageLimit::MAX);
+        let subject =
+            Subject::Page { shard, range, limit, direction: Direction::Forward, heads: None };
+        let work = Request::Work { epoch: u64::MAX, subject, write: None };
+        let handle = cluster.ask(node, ClientRequest::Eventual(work.into()));
+        cluster.run(Duration::from_millis(100));
+        !matches!(cluster.replies[&handle], ClientReply::Refused(_))
+    };
+    fill(&mut cluster, first);
+    cluster.run(WHILE);
+    assert!(answers_scan(&mut cluster, first));
+    run(&mut cluster, &key, (second, 1), StringOp::Add(1)).unwrap();
+    cluster.run(WHILE);
+    assert_eq!([first, second].map(|node| answers_scan(&mut cluster, node)), [false, true]);
+    cluster.input(first, Input::Stored(StorageReply::Space { is_full: false }));
+    cluster.input(first, Input::Stored(StorageReply::Scarce { is_scarce: false }));
+    cluster.run(3 * WHILE);
+    assert!(answers_scan(&mut cluster, first));
+    assert!(has_it(&mut cluster, &key, first));
+}
+
 #[test]
 fn a_node_without_room_does_not_count_towards_a_write() {
     let (mut cluster, key, nodes @ [first, ..]) = start();
-    let fill = |cluster: &mut Cluster, node: NodeId| {
-        cluster.input(node, Input::Stored(StorageReply::Space { is_full: true }));
-        cluster.input(node, Input::Stored(StorageReply::Scarce { is_scarce: true }));
-    };
     nodes[1..].iter().for_each(|node| fill(&mut cluster, *node));
     assert!(run(&mut cluster, &key, (first, 2), StringOp::Add(1)).is_err());
     fill(&mut cluster, first);

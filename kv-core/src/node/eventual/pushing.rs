@@ -105,6 +105,8 @@ impl Eventual {
             && let Some(flight) = peer.flights.remove(&id)
         {
             peer.flight_bytes -= flight.bytes;
+            // A host with a full disk falls behind for as long as that lasts, so it must not answer alone.
+            peer.has_filled &= answer != Body::Stored(Refused::All);
             self.end_flight(core, node, flight, answer);
         }
     }

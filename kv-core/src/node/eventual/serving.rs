@@ -152,14 +152,23 @@ impl Eventual {
         );
     }
 
-    /// The reachable hosts that have not been through a pass with this process under this ring. Until
-    /// then the node may lack whole ranges, and does not answer alone.
+    /// The reachable hosts that have not been through a pass with this process under this ring, or since it refused
+    /// their cells. Until then the node may lack whole ranges, and does not answer alone.
     fn fillers(&self, core: &Core) -> impl Iterator<Item = NodeId> {
         let has_filled = |beacon: crate::eventual::Beacon| beacon.filled == Some(core.rounds.boot);
         let reachable = self.peers.iter().filter(|(_, peer)| peer.is_reachable(core.now));
         reachable
             .filter(move |(_, peer)| !peer.beacon(self.epoch()).is_some_and(has_filled))
             .map(|it| *it.0)
+    }
+
+    /// Returns whether another node should answer the scans of a shard with these homes.
+    fn is_behind(&self, core: &Core, homes: &[NodeId]) -> bool {
+        self.fillers(core).any(|node| {
+            let peer = &self.peers[&node];
+            // If all homes are full, each lacks cells of the others. Scans must work then, to find keys to delete.
+            !peer.has_filled_me || (homes.contains(&node) && peer.has_filled)
+        })
     }
 
     fn begin_work(
@@ -175,13 +184,14 @@ impl Eventual {
             stored.catalog.ring.preference(subject.shard(stored.catalog.ring.shard_count));
         let place = order.iter().position(|node| *node == me).filter(|_| stored.progress.round > 0);
         let place = place.ok_or_else(|| elsewhere(format!("{me} joins or leaves")))?;
-        let is_home = place < keyspace.count(Setting::Replicas) as usize;
+        let home_count = order.len().min(keyspace.count(Setting::Replicas) as usize);
+        let is_home = place < home_count;
         if let Subject::Page { shard, range, .. } = &subject {
             check_bounds(range)?;
             core.check_span(*shard, range)?;
         }
         let Subject::Key { key, action, quorum } = subject else {
-            if !is_home || self.fillers(core).next().is_some() {
+            if !is_home || self.is_behind(core, &order[..home_count]) {
                 return Err(elsewhere(format!("{me} does not have all keys of the shard")));
             }
             self.read_local(
