@@ -232,20 +232,45 @@ fn a_node_that_moves_is_back_while_its_name_leads_to_the_old_place() {
     wait_until_led(3);
 }
 
-#[test]
-fn a_founder_with_the_directory_of_another_replaces_nobody() {
-    let mut cluster = Cluster::builder(3).prepare();
-    (0..3).for_each(|at| start(&mut cluster, at));
-    cluster.wait_until_ready();
+fn swap_directories_of_second_and_third(cluster: &mut Cluster) {
     (1..3).for_each(|at| cluster.stop(at));
     let (second, third, aside) = (cluster.data_dir(1), cluster.data_dir(2), cluster.path("aside"));
     for (from, to) in [(&second, &aside), (&third, &second), (&aside, &third)] {
         fs::rename(from, to).unwrap();
     }
+}
+
+#[test]
+fn a_founder_with_the_directory_of_another_replaces_nobody() {
+    let mut cluster = Cluster::builder(3).prepare();
+    (0..3).for_each(|at| start(&mut cluster, at));
+    cluster.wait_until_ready();
+    swap_directories_of_second_and_third(&mut cluster);
     // The directory of n3 now runs at the address of n2, which is down.
     start(&mut cluster, 1);
     cluster.client().put("key", "value").unwrap();
     std::thread::sleep(Duration::from_secs(8));
     let map = cluster.client().map().unwrap().map;
     assert_eq!(map.active().count(), 3, "{:?}", map.members);
+}
+
+#[test]
+fn a_lost_disk_replaces_the_member_that_last_ran_at_its_address() {
+    let mut cluster = Cluster::builder(3).prepare();
+    (0..3).for_each(|at| start(&mut cluster, at));
+    cluster.wait_until_ready();
+    swap_directories_of_second_and_third(&mut cluster);
+    (1..3).for_each(|at| start(&mut cluster, at));
+    let client = cluster.client();
+    let members = || client.map().map(|view| view.map.members).unwrap_or_default();
+    let moved = format!("n1 is connected to n3 at {}", cluster.address(1));
+    wait::until("n3 has moved", || cluster.node(0).log().contains(&moved).then_some(()));
+    cluster.stop(1);
+    fs::remove_dir_all(cluster.data_dir(1)).unwrap();
+    start(&mut cluster, 1);
+    wait::until("n4 replaces n3", || {
+        let active =
+            members().into_iter().filter(|it| it.state == kv_core::cluster::MemberState::Active);
+        active.map(|member| member.id.0).eq([1, 2, 4]).then_some(())
+    });
 }

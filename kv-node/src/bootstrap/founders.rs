@@ -48,6 +48,8 @@ const FORMER: &str = "former-";
 const UNFINISHED: &str = "former-unfinished";
 /// The pause before each look for a predecessor. Members that live are heard within it.
 const PAUSE: Duration = Duration::from_secs(3);
+/// The looks after which a predecessor that still lives is taken for another node. A stopping process is gone by then.
+const ALIVE_COUNT_MAX: u32 = 10;
 
 /// Returns whether a founder is to form the cluster. Else it goes by its directory, or joins.
 ///
@@ -191,11 +193,20 @@ pub(crate) async fn succeed(place: Place, me: NodeId, own: Address, security: Ar
         return;
     };
     let (client, mut told) = (client.calling_as(Caller::Node), String::new());
+    let mut alive_count: u32 = 0;
     loop {
         sleep(PAUSE).await;
         match replace_one(&client, place, me, &own).await {
-            Ok(false) => return,
-            Ok(true) => {}
+            Ok(Predecessor::None) => return,
+            Ok(Predecessor::Replaced) => alive_count = 0,
+            Ok(Predecessor::Alive(_)) if alive_count < ALIVE_COUNT_MAX => alive_count += 1,
+            // Otherwise its next restart would remove it.
+            Ok(Predecessor::Alive(old)) => {
+                return tracing::warn!(
+                    "{me} does not replace {old}, which was created under the same name but keeps running; check \
+                     --name and the data directories, and use 'kv cluster replace-node' for a member that is lost"
+                );
+            }
             Err(error) if told != error.to_string() => {
                 told = error.to_string();
                 tracing::warn!("{me} cannot replace the previous member yet, retrying: {told}");
@@ -205,25 +216,31 @@ pub(crate) async fn succeed(place: Place, me: NodeId, own: Address, security: Ar
     }
 }
 
-/// Returns whether there was one.
+enum Predecessor {
+    None,
+    Alive(NodeId),
+    Replaced,
+}
+
 async fn replace_one(
     client: &Client,
     place: Place,
     me: NodeId,
     own: &Address,
-) -> Result<bool, ClientError> {
+) -> Result<Predecessor, ClientError> {
     let status = client.status(&own.0).await?;
     let is_earlier =
-        |it: &Member| it.id < me && it.state == MemberState::Active && place.was_held_by(it);
+        |it: &Member| it.id < me && it.state == MemberState::Active && place.was_held_by(it, own);
     let Some(old) = client.map().await?.map.members.into_iter().find(is_earlier).map(|it| it.id)
     else {
-        return Ok(false);
+        return Ok(Predecessor::None);
     };
     // Two nodes may have been given one name by mistake.
-    if !status.peers.iter().any(|it| it.node == old && it.state == Some(gossip::MemberState::Alive))
+    if status.peers.iter().any(|it| it.node == old && it.state == Some(gossip::MemberState::Alive))
     {
-        client.admin(AdminRequest::ReplaceNode { old, new: me, force: false }).await?;
-        tracing::info!("{me} replaces {old}, which had the same name");
+        return Ok(Predecessor::Alive(old));
     }
-    Ok(true)
+    client.admin(AdminRequest::ReplaceNode { old, new: me, force: false }).await?;
+    tracing::info!("{me} replaces {old}, which had the same name");
+    Ok(Predecessor::Replaced)
 }

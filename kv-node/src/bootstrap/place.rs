@@ -10,6 +10,8 @@ pub(crate) struct Place {
     /// The id that it has, or once had, as a founder.
     pub(crate) founder: Option<NodeId>,
     mark: u32,
+    /// True if the name is the node's address, which the cluster map records for each member.
+    is_address: bool,
 }
 
 impl Place {
@@ -21,7 +23,12 @@ impl Place {
         };
         let [a, b, c, d, ..] = digest_of(name.as_bytes());
         let founder = founders.iter().position(is_own).map(|at| NodeId(at as u64 + 1));
-        Self { founder, mark: u32::from_be_bytes([a, b, c, d]) }
+        Self { founder, mark: u32::from_be_bytes([a, b, c, d]), is_address: false }
+    }
+
+    /// The place of a node without `--name`.
+    pub(crate) fn of_address(address: &Address, founders: &[Address]) -> Self {
+        Self { is_address: true, ..Self::of(&address.0, founders) }
     }
 
     /// The incarnation of a new directory.
@@ -29,7 +36,12 @@ impl Place {
         Incarnation(u64::from(self.mark) << 32 | random >> 32)
     }
 
-    pub(crate) fn was_held_by(self, member: &Member) -> bool {
+    /// Returns whether a member last ran at this place, whose node has the address `own`.
+    pub(crate) fn was_held_by(self, member: &Member, own: &Address) -> bool {
+        // The id and the incarnation tell only where a directory was created, and it may have been moved since.
+        if self.is_address {
+            return member.address == *own;
+        }
         Some(member.id) == self.founder || self.has_created(member.incarnation)
     }
 

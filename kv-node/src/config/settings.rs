@@ -207,8 +207,10 @@ impl StartArgs {
         let listed =
             name.and_then(|name| founders.get(Place::of(name, &founders).founder?.0 as usize - 1));
         let address = self.address(config.as_ref(), listed, &listen, &mut mistakes);
-        let lasting: Option<&String> = name.or_else(|| Some(&address.as_ref()?.0));
-        let place = self.founders.as_ref().and(lasting).map(|it| Place::of(it, &founders));
+        let place = self.founders.as_ref().and_then(|_| match name {
+            Some(name) => Some(Place::of(name, &founders)),
+            None => Some(Place::of_address(address.as_ref()?, &founders)),
+        });
         if let Some((id, own)) = place.and_then(|it| it.founder).zip(address.as_ref()) {
             let ids = (1..).map(NodeId);
             let peers = ids
