@@ -54,11 +54,25 @@ pub(crate) struct Availability {
     pub(crate) shutdown: Shutdown,
     /// The verdict of the node's [`kv_gate::IsolationDetector`].
     pub(crate) is_isolated: watch::Receiver<bool>,
+    pub(crate) is_removed: watch::Receiver<bool>,
     /// See [`kv_core::node::Node::clock_error_ms`].
     pub(crate) clock_error_ms: Arc<AtomicI64>,
 }
 
 impl Availability {
+    /// Completes once the node will never serve again: it is stopping, or was removed.
+    async fn ended(&self) {
+        let mut is_removed = self.is_removed.clone();
+        tokio::select! {
+            () = self.shutdown.reached(Phase::Draining) => {}
+            Ok(_) = is_removed.wait_for(|is_removed| *is_removed) => {}
+        }
+    }
+
+    fn has_ended(&self) -> bool {
+        self.shutdown.has_reached(Phase::Draining) || *self.is_removed.borrow()
+    }
+
     /// Completes with the reason once the node is stopping or isolated.
     async fn lost(&self) -> &'static str {
         let mut is_isolated = self.is_isolated.clone();

@@ -142,6 +142,8 @@ pub(crate) struct Published {
     pub(crate) reaps: watch::Sender<super::reaper::Duty>,
     /// True while the node has been without a quorum for longer than an election takes.
     pub(crate) is_isolated: watch::Sender<bool>,
+    /// True once the node knows that it was removed from the cluster.
+    pub(crate) is_removed: watch::Sender<bool>,
     /// See [`Node::clock_error_ms`].
     pub(crate) clock_error_ms: Arc<AtomicI64>,
 }
@@ -413,8 +415,11 @@ impl Executor {
         }
         self.check_isolation_at = now + IsolationDetector::INTERVAL;
         let status: Status = self.status();
-        let is_isolated: bool = self.isolation.observe(now, Some(&status))
-            || self.node.map().is_some_and(|map| map.is_removed(status.node));
+        let is_removed = self.node.map().is_some_and(|map| map.is_removed(status.node));
+        if is_removed {
+            self.published.is_removed.send_replace(true);
+        }
+        let is_isolated: bool = self.isolation.observe(now, Some(&status)) || is_removed;
         if is_isolated != *self.published.is_isolated.borrow() {
             self.published.is_isolated.send_replace(is_isolated);
             match is_isolated {
@@ -664,6 +669,7 @@ impl Executor {
             }
             Event::Removed => {
                 // A removed node has no timer that would run the usual check.
+                self.published.is_removed.send_replace(true);
                 self.published.is_isolated.send_replace(true);
                 self.conclude(NodeError::Removed { node: me });
             }

@@ -222,9 +222,11 @@ impl BoundNode {
             Arc::clone(&security),
         ));
         let (isolated_sender, is_isolated) = watch::channel(false);
+        let (removed_sender, is_removed) = watch::channel(false);
         let clock_error_ms = Arc::default();
         let published = Published {
             is_isolated: isolated_sender,
+            is_removed: removed_sender,
             clock_error_ms: Arc::clone(&clock_error_ms),
             reaps,
             foreign_peers: ForeignPeers::default(),
@@ -354,7 +356,7 @@ impl BoundNode {
         let clock = Clock::start();
         let node = Node::new(config.clone(), recovered, clock.node_start(seed))
             .map_err(NodeError::Mismatch)?;
-        let availability = Availability { shutdown, is_isolated, clock_error_ms };
+        let availability = Availability { shutdown, is_isolated, is_removed, clock_error_ms };
         let frontends = frontends.open(
             &settings,
             (config.id, node.identity().incarnation),

@@ -25,7 +25,7 @@ use tokio::time::{sleep, timeout};
 use super::wire::Unsent;
 use super::{CALLS_MAX, Server, calls, tokens};
 use crate::frontends::http::{HEAD_BYTES_MAX, SILENCE_MAX};
-use crate::runtime::shutdown::{self, Phase, Shutdown};
+use crate::runtime::shutdown::{self, Phase};
 use crate::security::{Origin, Port, Visitor, credentials_in};
 
 /// The flow control windows. h2 counts each small frame as 256 bytes, and closes the connection if they exceed half of
@@ -75,28 +75,21 @@ pub(super) async fn serve(server: Arc<Server>, socket: TcpStream, origin: Origin
         // At HTTP/2's own limit a client would wait silently, so ours comes first.
         http.max_concurrent_streams(CALLS_MAX + 100)
             .max_pending_accept_reset_streams(CALLS_MAX as usize);
-        this.drive(http.serve_connection(io, service), &shutdown, |it| it.graceful_shutdown())
-            .await?;
+        this.drive(http.serve_connection(io, service), |it| it.graceful_shutdown()).await?;
     } else {
         let mut http = http1::Builder::new();
         http.timer(TokioTimer::new())
             .header_read_timeout(20 * SILENCE_MAX)
             .max_buf_size(HEAD_BYTES_MAX);
-        this.drive(http.serve_connection(io, service), &shutdown, |it| it.graceful_shutdown())
-            .await?;
+        this.drive(http.serve_connection(io, service), |it| it.graceful_shutdown()).await?;
     }
     Box::pin(shutdown::close(stream)).await;
     Some(())
 }
 
 impl Connection {
-    /// Runs the connection. Returns something only if it was drained for a shutdown.
-    async fn drive<C: Future>(
-        &self,
-        http: C,
-        shutdown: &Shutdown,
-        drain: fn(Pin<&mut C>),
-    ) -> Option<()> {
+    /// Runs the connection. Returns something only if it was drained for a shutdown or a removal.
+    async fn drive<C: Future>(&self, http: C, drain: fn(Pin<&mut C>)) -> Option<()> {
         let mut http: Pin<Box<C>> = Box::pin(http);
         let stalled = async {
             while !(self.unsent.is_stalled() && self.server.memory.is_scarce()) {
@@ -106,7 +99,7 @@ impl Connection {
         tokio::select! {
             _ = &mut http => return None,
             () = stalled => return None,
-            () = shutdown.reached(Phase::Draining) => drain(http.as_mut()),
+            _ = self.server.stopping() => drain(http.as_mut()),
         }
         http.await;
         Some(())

@@ -114,10 +114,17 @@ impl Server {
             }
         });
         let this: Arc<Self> = self.into();
-        while let Some((stream, from, slot)) = this.frontend.accept(&listener, NO_SLOT).await {
-            let connection =
-                connection::serve(Arc::clone(&this), stream, Origin::plain(from, Port::Etcd));
-            tokio::spawn(async move { drop((connection.await, slot)) });
+        let accept_all = async {
+            while let Some((stream, from, slot)) = this.frontend.accept(&listener, NO_SLOT).await {
+                let connection =
+                    connection::serve(Arc::clone(&this), stream, Origin::plain(from, Port::Etcd));
+                tokio::spawn(async move { drop((connection.await, slot)) });
+            }
+        };
+        // etcd's clients spread their requests over all endpoints that accept connections, whatever those reply.
+        tokio::select! {
+            () = accept_all => {}
+            () = this.frontend.availability.ended() => {}
         }
         drop(listener);
         this.frontend.availability.shutdown.reached(Phase::Cancelling).await;
@@ -207,19 +214,15 @@ impl Server {
         *self.frontend.availability.is_isolated.borrow()
     }
 
-    /// Completes once the node is shutting down.
+    /// Completes once the node is shutting down, or was removed.
     async fn stopping(&self) -> Status {
-        self.frontend.availability.shutdown.reached(Phase::Draining).await;
+        self.frontend.availability.ended().await;
         Status::STOPPED
     }
 
     /// Completes once clients should use another node.
     async fn unavailable(&self) -> Status {
         self.frontend.availability.lost().await;
-        if self.frontend.availability.shutdown.has_reached(Phase::Draining) {
-            Status::STOPPED
-        } else {
-            Status::NO_LEADER
-        }
+        if self.frontend.availability.has_ended() { Status::STOPPED } else { Status::NO_LEADER }
     }
 }
