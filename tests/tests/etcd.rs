@@ -119,8 +119,9 @@ fn migration_copies_keys_and_leases_and_reports_each_kind_of_difference() {
     migrate("").exits(2);
     assert_eq!(migrate("--compare").exits(1).json()["different"], 3);
     assert_eq!(migrate("--again").exits(1).json()["different"], 1);
-    etcdctl(&own, "lease grant 900");
-    assert_eq!(migrate("--delete-extra").succeeds().json()["deleted"], 1);
+    let granted = etcdctl(&own, "lease grant 900");
+    etcdctl(&own, &format!("put extra-leased 1 --lease {}", granted.split(' ').nth(1).unwrap()));
+    assert_eq!(migrate("--delete-extra").succeeds().json()["deleted"], 2);
     assert_eq!(content(&own), content(&source));
     assert_eq!(etcdctl(&own, "lease list"), etcdctl(&source, "lease list"));
     etcdctl(&own, &format!("lease revoke {lease}"));
@@ -149,9 +150,22 @@ fn a_header_written_through_another_api_affects_no_other_key() {
     assert_eq!(range()["kvs"][0]["value"], "dg==");
 
     post(&address, "kv/put", &json!({ "key": "Yg==" }));
-    client.put("{e}a", stored).unwrap();
+    client.put("{e}a", stored.clone()).unwrap();
     let (revision, key) = (range()["header"]["revision"].clone(), range()["kvs"][0].clone());
     assert_eq!([&revision, &key["create_revision"], &key["lease"]].map(number), [4, 4, 0]);
+
+    // Nor does a restore honor the header.
+    cluster.kv("backup all.kvb").succeeds();
+    let target = Cluster::builder(1).frontends().start();
+    target.kv("restore").arg(cluster.path("all.kvb")).succeeds();
+    let restored = post(&etcd_address(&target, 0), "kv/range", &json!({ "key": "YQ==" }));
+    let key = &restored["kvs"][0];
+    assert_eq!([&key["create_revision"], &key["lease"]].map(number), [4, 0]);
+
+    // A store that is used only for locks is often empty.
+    post(&address, "kv/deleterange", &json!({ "key": "AA==", "range_end": "AA==" }));
+    client.put("{e}a", stored).unwrap();
+    assert_eq!(number(&range()["header"]["revision"]), 6);
 }
 
 #[test]
@@ -195,4 +209,13 @@ fn verify_passes_nodes_that_are_killed_and_fails_an_etcd_that_loses_its_data() {
         etcd = start_etcd(cluster.path(&format!("etcd{round}")), &other);
     });
     assert_eq!(report(&output, 1)["verdict"], "violation");
+}
+
+#[test]
+fn a_removed_node_closes_its_port() {
+    let cluster = Cluster::builder(4).frontends().start();
+    let address = etcd_address(&cluster, 3);
+    post(&address, "kv/put", &json!({ "key": "YQ==" }));
+    cluster.kv("cluster remove-node 4 --timeout 60").succeeds();
+    wait::until("the port is closed", || std::net::TcpStream::connect(&address).err());
 }

@@ -51,7 +51,7 @@ struct Migration<'a> {
     revision: i64,
     /// The granted TTLs of the source's leases.
     leases: BTreeMap<i64, i64>,
-    /// The keys that `--delete-extra` has deleted, besides those of revoked leases.
+    /// The keys that `--delete-extra` has deleted.
     deleted_count: u64,
 }
 
@@ -288,6 +288,11 @@ impl<'a> Migration<'a> {
         let client = &self.session.client;
         // Clients that have seen the source's revisions must not see lower ones, nor resume a watch at the next one.
         client.wait(self.etcd.raise_revision(self.revision + 2))?;
+        self.leases
+            .keys()
+            .try_for_each(|id| client.wait(self.target.import_lease(*id, COPYING_TTL)))?;
+        self.walk(true)?;
+        // After the walk, which counts the keys that it deletes.
         for lease in client.wait(self.target.lease_leases())?.leases {
             let request = LeaseTimeToLiveRequest { id: lease.id, keys: false };
             if !self.leases.contains_key(&lease.id)
@@ -298,10 +303,6 @@ impl<'a> Migration<'a> {
                 client.wait(self.target.lease_revoke(lease))?;
             }
         }
-        self.leases
-            .keys()
-            .try_for_each(|id| client.wait(self.target.import_lease(*id, COPYING_TTL)))?;
-        self.walk(true)?;
         let comparison: Comparison = self.compare()?;
         self.leases
             .iter()

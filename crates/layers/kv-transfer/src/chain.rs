@@ -280,7 +280,7 @@ impl Chain {
                 let record = self.time.convert(record);
                 return Ok(Some((
                     &self.key,
-                    self.header.keep_create_revision(self.key.keyspace, self.version, record),
+                    self.header.restored(self.key.keyspace, self.version, record),
                 )));
             }
             let Some(next) = self.next_key()? else { return Ok(None) };

@@ -159,9 +159,8 @@ impl Header {
         self.schema.iter().find_map(counted).unwrap_or_else(|| revision::of(self.at))
     }
 
-    /// Prepares a record for a restore. An etcd key that was written once takes its create revision from its version,
-    /// which is about to change. Queues depend on the order of those revisions.
-    pub(crate) fn keep_create_revision(
+    /// Prepares a record for a restore.
+    pub(crate) fn restored(
         &self,
         keyspace: KeyspaceId,
         version: Timestamp,
@@ -170,10 +169,8 @@ impl Header {
         if let Item::String(stored) = &mut record.item
             && record.key.starts_with(b"{e}")
             && self.keyspaces.iter().any(|it| it.id == keyspace && it.name == revision::KEYSPACE)
-            && let (header, value) = revision::Header::decode(version, stored.clone())
-            && value.len() < stored.len()
         {
-            *stored = header.encode(&value);
+            *stored = revision::as_restored(stored.clone(), version, self.etcd_revision());
         }
         record
     }

@@ -105,9 +105,25 @@ impl Header {
 
 /// A stored string as that of a new key: without the revisions and the lease that it had in another cluster.
 pub fn as_new_key(stored: Bytes) -> Bytes {
-    let (header, value) = Header::decode_at(1, stored.clone());
+    with_header(stored, 1, |_| Header::next(None, 0))
+}
+
+/// The string that was stored at `version`, as a restore writes it. Its source had no revision above `revision_max`.
+///
+/// A key that was written once takes its create revision from its version, which is about to change, and queues depend
+/// on the order of those revisions. Backups omit leased keys, so a lease in the header is one that the source ignored.
+pub fn as_restored(stored: Bytes, version: Timestamp, revision_max: i64) -> Bytes {
+    with_header(stored, of(version), |header| Header {
+        create_revision: header.create_revision.min(revision_max),
+        lease: 0,
+        ..header
+    })
+}
+
+fn with_header(stored: Bytes, revision: i64, change: impl FnOnce(Header) -> Header) -> Bytes {
+    let (header, value) = Header::decode_at(revision, stored.clone());
     if value.len() == stored.len() || !header.is_plausible() {
         return stored;
     }
-    Header::next(None, 0).encode(&value)
+    change(header).encode(&value)
 }

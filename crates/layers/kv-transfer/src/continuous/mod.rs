@@ -270,7 +270,7 @@ impl ChangeReader {
                     let record = self.header.source_time().convert(record);
                     return Ok(Some(Step::Record {
                         keyspace,
-                        record: self.header.keep_create_revision(keyspace, version, record),
+                        record: self.header.restored(keyspace, version, record),
                         is_first: mem::take(&mut self.is_first),
                     }));
                 }

@@ -70,7 +70,6 @@ impl<V: ReadView> Rows<'_, V> {
         at: Timestamp,
     ) -> Result<(), V::Error> {
         if !self.pending.is_request {
-            self.state.has_clients &= self.state.key_count > 0;
             self.pass_foreign_revisions(&writes, at);
         }
         let revision: i64 = self.state.next_revision(at);
@@ -88,12 +87,10 @@ impl<V: ReadView> Rows<'_, V> {
                 at,
             };
             let previous_lease: i64 = previous.map_or(0, |it| it.lease);
-            self.state.key_count += u64::from(string.is_some());
-            self.state.key_count -= u64::from(previous.is_some());
             self.state.has_clients |= self.pending.is_request;
             let mut entry = Entry::stored(key, revision, string);
             if !self.pending.is_request {
-                self.limit_header(&mut entry.metadata, previous_lease)?;
+                self.limit_lease(&mut entry.metadata, previous_lease)?;
             }
             self.store(entry, previous_lease, at)?;
             self.state.revision = self.state.revision.max(revision);
@@ -111,12 +108,9 @@ impl<V: ReadView> Rows<'_, V> {
         Ok(())
     }
 
-    /// Anybody who may write a key through another API chooses its header, which must not affect other clients.
-    fn limit_header(&self, metadata: &mut Metadata, previous_lease: i64) -> Result<(), V::Error> {
-        if self.state.is_counted {
-            metadata.create_revision = metadata.create_revision.min(metadata.mod_revision);
-        }
-        // Only a request of the etcd API is checked for the permission to use a lease.
+    /// Anybody who may write a key through another API chooses its header, but only a request of the etcd API is
+    /// checked for the permission to use a lease.
+    fn limit_lease(&self, metadata: &mut Metadata, previous_lease: i64) -> Result<(), V::Error> {
         let is_attaching: bool = metadata.lease != 0 && metadata.lease != previous_lease;
         if is_attaching && self.lease(metadata.lease)?.is_some_and(|lease| lease.timer.is_some()) {
             metadata.lease = 0;
@@ -125,8 +119,9 @@ impl<V: ReadView> Rows<'_, V> {
     }
 
     /// The `kv restore` and `kv migrate` of release 0.4.0 copy keys with the create revisions of another server, and
-    /// rely on revisions that follow the clock. Counting on from the clock keeps them correct. They begin with an empty
-    /// keyspace, so in one that is in use, the keys come from somebody else.
+    /// rely on revisions that follow the clock. Counting on from the clock keeps them correct. Any writer could imitate
+    /// them, so a keyspace that has had clients waits for the compaction with which they end, which needs an
+    /// administrator.
     fn pass_foreign_revisions(&mut self, writes: &[(Bytes, Option<Bytes>)], at: Timestamp) {
         let (own, clock): (i64, i64) = (self.state.revision, revision::of(at));
         let is_foreign = |string: &Bytes| {
@@ -168,7 +163,6 @@ impl<V: ReadView> Rows<'_, V> {
         let entry = Entry::stored(key.bytes, revision::of(version), Some(string));
         let metadata: Metadata = entry.metadata;
         self.store(entry, 0, version)?;
-        self.state.key_count += 1;
         Ok(Some(metadata))
     }
 

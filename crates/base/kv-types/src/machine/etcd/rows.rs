@@ -233,9 +233,17 @@ impl<V: ReadView> Rows<'_, V> {
         Ok(stop.as_ref().map(suffix))
     }
 
-    fn shown(&self, key: Bytes, mut metadata: Metadata, value: Bytes) -> Entry {
+    pub(super) fn shown_metadata(&self, mut metadata: Metadata) -> Metadata {
         metadata.mod_revision = metadata.mod_revision.max(self.state.mod_revision_min);
-        Entry { key, metadata, value }
+        // A write through another API can claim any create revision.
+        if self.state.is_counted {
+            metadata.create_revision = metadata.create_revision.min(metadata.mod_revision);
+        }
+        metadata
+    }
+
+    fn shown(&self, key: Bytes, metadata: Metadata, value: Bytes) -> Entry {
+        Entry { key, metadata: self.shown_metadata(metadata), value }
     }
 
     /// The version of a key that a revision has written.

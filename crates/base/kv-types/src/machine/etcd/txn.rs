@@ -169,7 +169,8 @@ impl<'a, 'b, V: ReadView> Planner<'a, 'b, V> {
         require(fits && self.written_bytes <= WRITTEN_BYTES_MAX, Failure::TooMuchWork)?;
 
         let revision: i64 = self.rows.state.next_revision(self.at);
-        let mut header = Header::next(previous.as_ref().map(Metadata::header), lease);
+        let shown = previous.map(|previous| self.rows.shown_metadata(previous));
+        let mut header = Header::next(shown.as_ref().map(Metadata::header), lease);
         if let Some((create_revision, write_count)) = *imported {
             require(create_revision < revision, Failure::Future)?;
             header = Header { create_revision, write_count, lease };
