@@ -50,6 +50,18 @@ fn overwriting_replaces_each_key_whole() {
     cluster.kv("restore all.kvb --resume --overwrite").succeeds();
     assert_eq!(redis.say("DEL new"), "1");
     assert_eq!(cluster.kv("export").succeeds().stdout, saved);
+
+    let shell = |lines: &str| cluster.kv("").input(lines).succeeds();
+    cluster.kv("keyspace create loose --eventual").succeeds();
+    cluster.kv("--keyspace loose sets add set a").succeeds();
+    shell("put brief old --ttl 2s\nbackup later.kvb\nput brief live\n");
+    cluster.kv("--keyspace loose sets add set b").succeeds();
+    cluster.kv("put timer 1 --ttl 2s").succeeds();
+    let client = cluster.client();
+    wait::until("the TTL runs out", || client.get("timer").unwrap().is_none().then_some(()));
+    cluster.kv("restore later.kvb --resume --overwrite").succeeds().says("skipped 1 key");
+    cluster.check_values(&[("brief", Some("live"))]);
+    assert_eq!(cluster.kv("--keyspace loose export").succeeds().stdout.lines().count(), 1);
 }
 
 #[test]

@@ -99,6 +99,16 @@ fn a_restore_lets_nobody_in_whom_the_operator_did_not_expect() {
     production.as_root("kv backup own.kvb");
     let into_public = "kv restore own.kvb --only payroll --into public --user root";
     fails(production.script(into_public), "role 'of-guest' has read on keyspace 'public'");
+
+    // Nor a user who is newer than the backup, or who belongs to another cluster.
+    production.add_user("late", Some((Right::Read, "public", "")));
+    fails(production.script(into_public), "user 'late' could read keys of keyspace 'payroll'");
+    let payroll = format!("kv restore {} --only payroll", production.path("own.kvb").display());
+    fails(staging.script(&format!("{payroll} --user root")), "user 'dev' could read keys");
+
+    staging.as_root("kv user remove dev; kv role add job; kv role grant-backup job");
+    staging.as_root("kv user add cron --role job --no-password; rm all.kvb; kv backup all.kvb");
+    fails(production.script(&restore), "user 'cron' of the backup could read keyspace 'payroll'");
 }
 
 #[test]
@@ -108,9 +118,11 @@ fn only_administrators_can_read_the_saved_users_of_a_standby() {
     let (source, standby) =
         (secured(1, &["--backup-to", path, "--backup-continuous"]), secured(1, &[]));
     source.as_root("until kv cluster status | grep -q 'newest backup is'; do sleep 0.2; done");
-    let token = standby.as_root("kv user add ann --role reader --no-password >/dev/null; kv user add-token ann laptop 2>/dev/null");
+    standby.as_root("kv user add ann --role reader --no-password");
+    let token = standby.as_root("kv user add-token ann laptop 2>/dev/null");
     standby.as_root(&format!(
-        "kv restore {path} --follow >follow.log 2>&1 & until grep -q 'standby is at' follow.log; do kill -0 $!; sleep 0.2; done
+        "kv restore {path} --follow --allow-wider-access >follow.log 2>&1 &
+        until grep -q 'standby is at' follow.log; do kill -0 $!; sleep 0.2; done
         kill $!; kv get headers --keyspace kv.restore >/dev/null"
     ));
     for command in ["get headers", "scan", "keys"] {

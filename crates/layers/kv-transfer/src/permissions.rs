@@ -53,9 +53,13 @@ impl PermissionChanges {
             // The cluster is too old to have users.
             _ => Access::first(true),
         };
+        let is_source = answer::map(store.call(Call::Map).await?).map.cluster == header.cluster;
+        let names = header.keyspaces.iter().filter_map(|old| {
+            plan.spaces.get(&old.id).map(|new| [old.name.as_str(), new.name.as_str()])
+        });
+        changes.compare_readers([&saved, &current], is_source, &Vec::from_iter(names));
         if plan.users.is_some() {
             changes.compare_all(&saved, &current);
-            let is_source = answer::map(store.call(Call::Map).await?).map.cluster == header.cluster;
             let others = other_keyspaces_with_keys(store, plan).await?;
             changes.compare_added_users([&saved, &current], is_source, &others);
             return Ok(changes);
@@ -82,6 +86,39 @@ impl PermissionChanges {
             }
         }
         Ok(changes)
+    }
+
+    /// Finds the users of the cluster who could read restored keys that they could not read before. `names` has the old
+    /// and the new name of each keyspace.
+    fn compare_readers(
+        &mut self,
+        [saved, current]: [&Access; 2],
+        is_source: bool,
+        names: &[[&str; 2]],
+    ) {
+        for (id, user) in &current.users {
+            let present = grants_of_user(current, &user.name);
+            // An administrator can get any permission.
+            if current.is_admin(Login { user: *id, credential: Login::NO_SECRET }) {
+                continue;
+            }
+            let mut earlier = grants_of_user(saved, &user.name);
+            earlier.extend(saved.roles.get(ANONYMOUS).into_iter().flatten());
+            earlier.extend(present.iter().filter(|_| is_source));
+            let is_exposed = |[old, new]: &&[&str; 2]| {
+                let is_new = |grant: &&Grant| {
+                    grant.includes(Right::Read, new, &grant.prefix)
+                        && !earlier.iter().any(|it| it.includes(Right::Read, old, &grant.prefix))
+                };
+                present.iter().any(is_new)
+            };
+            if let Some([old, _]) = names.iter().find(is_exposed) {
+                self.wider.push(format!(
+                    "user '{}' could read keys of keyspace '{old}' here, but not in the backup",
+                    user.name
+                ));
+            }
+        }
     }
 
     fn compare_all(&mut self, saved: &Access, current: &Access) {
@@ -154,14 +191,19 @@ impl PermissionChanges {
                 continue;
             }
             let grants: Vec<&Grant> = user.roles.iter().flat_map(|role| grants_of(role)).collect();
+            let can_back_up = user.roles.iter().any(|role| {
+                let owner = if current.roles.contains_key(role) { current } else { saved };
+                owner.is_backup_role(role)
+            });
             let can_read = |keyspace: &&String| {
-                !is_public(keyspace)
-                    && grants
-                        .iter()
-                        .any(|grant| grant.includes(Right::Read, keyspace, &grant.prefix))
+                let is_granted =
+                    grants.iter().any(|grant| grant.includes(Right::Read, keyspace, &grant.prefix));
+                (is_granted || can_back_up) && !is_public(keyspace)
             };
             if let Some(keyspace) = other_keyspaces.iter().find(can_read) {
-                self.wider.push(format!("user '{name}' of the backup could read keyspace '{keyspace}', which is not in the backup"));
+                self.wider.push(format!(
+                    "user '{name}' of the backup could read keyspace '{keyspace}', which is not in the backup"
+                ));
             }
         }
     }
@@ -185,6 +227,11 @@ impl PermissionChanges {
         self.other
             .push(format!("not restored for role '{role}': {permission}; grant it with 'kv role'"));
     }
+}
+
+fn grants_of_user<'a>(access: &'a Access, name: &str) -> Vec<&'a Grant> {
+    let roles = access.named(name).into_iter().flat_map(|(_, user)| &user.roles);
+    roles.filter_map(|role| access.roles.get(role)).flatten().collect()
 }
 
 /// The names of the cluster's keyspaces that hold data and are not part of the restore.

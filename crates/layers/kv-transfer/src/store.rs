@@ -117,6 +117,8 @@ type Writes = (Vec<(Key, Bytes)>, Vec<(Key, Vec<Record>)>);
 #[derive(Default)]
 pub(crate) struct Round {
     keys: BTreeMap<Bytes, Vec<Record>>,
+    /// The keys whose records must not merge with what is there.
+    deleted: Vec<Bytes>,
     count: usize,
     bytes: usize,
     options: ImportOptions,
@@ -135,6 +137,10 @@ impl Round {
         }
     }
 
+    pub(crate) fn delete_first(&mut self, key: Bytes) {
+        self.deleted.push(key);
+    }
+
     pub(crate) fn is_full(&self, sizes: Sizes) -> bool {
         self.count >= sizes.round_records || self.bytes >= sizes.round_bytes
     }
@@ -148,6 +154,10 @@ impl Round {
     ) -> Result<u64, Error<S::Error>> {
         let count = self.count as u64;
         let options = self.options;
+        let delete = |bytes| async move {
+            cluster.update(&Key { keyspace, bytes }, vec![Op::Key(KeyOp::Delete)]).await
+        };
+        side_by_side(mem::take(&mut self.deleted), PUTS_MAX, delete).await?;
         let (plain, typed) = mem::replace(self, Self::new(options)).into_writes(keyspace);
         put_all(cluster, keyspace, plain).await?;
         side_by_side(typed, WRITERS_MAX, |(key, records)| write(cluster, key, records, options))

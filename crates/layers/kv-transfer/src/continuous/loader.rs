@@ -33,6 +33,9 @@ pub(super) struct Loader<'a, S> {
     pub(super) merges: bool,
     /// Those records, and the ones of an eventual keyspace, which has no transactions.
     round: Option<(KeyspaceId, Round)>,
+    /// Set if the keyspaces may have keys of clients: the time by which keys have expired. Those do not replace live
+    /// ones.
+    pub(super) overwrites_at_ms: Option<u64>,
     /// The time by which records have expired, if the cluster would not notice that itself.
     now_ms: Option<u64>,
 }
@@ -54,6 +57,7 @@ impl<'a, S: Handle> Loader<'a, S> {
             patches: Patches::new(file),
             merges: false,
             round: None,
+            overwrites_at_ms: None,
             now_ms,
         })
     }
@@ -73,7 +77,9 @@ impl<'a, S: Handle> Loader<'a, S> {
                     self.flush().await?;
                 }
             }
-            Step::Record { record, .. } if keyspace.is_eventual() || self.merges => {
+            Step::Record { record, .. }
+                if self.overwrites_at_ms.is_some_and(|now| record.has_key_expired(now)) => {}
+            Step::Record { record, is_first, .. } if keyspace.is_eventual() || self.merges => {
                 if self
                     .round
                     .as_ref()
@@ -83,7 +89,11 @@ impl<'a, S: Handle> Loader<'a, S> {
                 }
                 let options =
                     ImportOptions { now_ms: self.now_ms.unwrap_or(0), ..ImportOptions::default() };
-                self.round.get_or_insert_with(|| (keyspace, Round::new(options))).1.push(record);
+                let (_, round) = self.round.get_or_insert_with(|| (keyspace, Round::new(options)));
+                if is_first && keyspace.is_eventual() && self.overwrites_at_ms.is_some() {
+                    round.delete_first(record.key.clone());
+                }
+                round.push(record);
             }
             Step::Record { record, is_first, .. } => {
                 let has_expired: bool = self.now_ms.is_some_and(|now| record.has_expired(now));

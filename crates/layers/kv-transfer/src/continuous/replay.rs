@@ -27,6 +27,7 @@ use crate::leased::is_local_state;
 use crate::load::{Fence, Load};
 use crate::restore::{Plan, Restore, Tables, id_of, lifted, preparation, refuse, seal_empty};
 use crate::schedule::request_full_backup;
+use crate::store::ImportOptions;
 use crate::{Error, seal};
 
 /// The one keyspace to restore, and its new name; none for all keyspaces.
@@ -50,6 +51,8 @@ pub struct Replay<'a, S> {
     pub(crate) fixed_spaces: Option<BTreeMap<KeyspaceId, Space>>,
     /// True if the caller has made sure that the backup may be written over the existing keys.
     pub(crate) keeps_keys: bool,
+    /// True if those keys may be the clients' rather than an earlier run's.
+    pub(crate) overwrites: bool,
     /// True if it keeps what a promotion without the backups needs.
     pub(crate) is_standby: bool,
     /// The stored progress; none if there is none yet.
@@ -75,6 +78,7 @@ impl<'a, S: Handle> Replay<'a, S> {
             protection,
             fixed_spaces: None,
             keeps_keys: false,
+            overwrites: false,
             is_standby: false,
             fence: None,
             sealed: BTreeSet::new(),
@@ -499,6 +503,10 @@ impl<'a, S: Handle> Replay<'a, S> {
         }
         let mut loader = Loader::new(cluster, self.fence.clone(), header.at, ids).await?;
         loader.merges = self.fence.is_none() && !seal::is_supported(&cluster.store).await?;
+        if self.overwrites {
+            let options = ImportOptions::now(&cluster.store, KeyspaceId::DEFAULT).await?;
+            loader.overwrites_at_ms = Some(options.now_ms);
+        }
         Ok(loader)
     }
 

@@ -153,6 +153,8 @@ impl<'a, S: Handle> Job<'a, S> {
         if !self.is_continuous {
             self.replay.fixed_spaces = Some(self.plan.spaces.clone());
             self.replay.keeps_keys = self.may_keep_keys().await?;
+            self.replay.overwrites =
+                self.replay.keeps_keys && self.request.existing == Existing::Overwrite;
         }
         self.pass_source_time().await?;
         self.advance().await?;
@@ -307,7 +309,8 @@ impl<'a, S: Handle> Job<'a, S> {
             PermissionChanges::of(&self.cluster.store, header, &plan).await?;
         if !wider.is_empty() && !self.request.allows_wider_access {
             let what = format!("the restore would widen access: {}", wider.join("; "));
-            let next = "Revoke these permissions first, restore single keyspaces with --only, or accept this with --allow-wider-access.";
+            let next = "Revoke these permissions first, restore single keyspaces with --only, \
+                        or accept this with --allow-wider-access.";
             return refuse(kv_text::notation::escaped(&what).to_string(), next);
         }
         Ok([wider, other].concat())
