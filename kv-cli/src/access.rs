@@ -46,8 +46,10 @@ pub(crate) fn user(
     command: UserCommand,
     out: &mut dyn Write,
 ) -> Result<ExitCode, Failure> {
-    let password =
-        |name: &str, is_none: bool| (!is_none).then(|| new_password(session, name)).transpose();
+    let password = |name: &str, is_none: bool, file: Option<std::path::PathBuf>| match file {
+        Some(path) => hashed(&profile::first_line(&path)?).map(Some),
+        None => (!is_none).then(|| new_password(session, name)).transpose(),
+    };
     let change: AccessChange = match command {
         UserCommand::List => return list_users(session, &session.client.access()?.access, out),
         UserCommand::Add { name, role, no_password, password_file, if_missing } => {
@@ -58,15 +60,12 @@ pub(crate) fn user(
                     out,
                 );
             }
-            let hash: Option<PasswordHash> = match password_file {
-                Some(path) => Some(hashed(&profile::first_line(&path)?)?),
-                None => password(&name, no_password)?,
-            };
+            let hash: Option<PasswordHash> = password(&name, no_password, password_file)?;
             AccessChange::AddUser(name, role, hash)
         }
         UserCommand::Remove { name } => AccessChange::RemoveUser(name),
-        UserCommand::Password { name, none } => {
-            return set_password(session, &name, password(&name, none)?, out);
+        UserCommand::Password { name, none, password_file } => {
+            return set_password(session, &name, password(&name, none, password_file)?, out);
         }
         UserCommand::Grant { name, role } => AccessChange::Assign(name, role),
         UserCommand::Revoke { name, role } => AccessChange::Unassign(name, role),

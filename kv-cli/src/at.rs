@@ -12,6 +12,8 @@ use crate::session::Session;
 
 /// The difference between cluster time and the local clock from which the user is told.
 const SKEW_MS_MAX: u64 = 5_000;
+/// The same for its lead over the clocks of the nodes.
+const AHEAD_MS_MAX: i64 = 500;
 /// How far a backup may be dated after the local clock, before an age is no longer taken from that clock.
 const LEAD_MS_MAX: u64 = 60_000;
 
@@ -96,7 +98,14 @@ impl At {
             );
         }
         let wall_ms = self.check(wall_now_ms)?.millis();
-        if wall_ms <= time.ahead_until_ms {
+        let ahead_ms = -time.lag_ms();
+        if matches!(self, Self::Time(_)) && ahead_ms > AHEAD_MS_MAX {
+            let text = format!(
+                "cluster time is {ahead_ms} ms ahead of the clocks, as after a failover or a restore, so --at may \
+                 select an earlier moment than you mean; check the result, or give a version"
+            );
+            warn(session, &text);
+        } else if wall_ms <= time.ahead_until_ms {
             let text = format!(
                 "cluster time was ahead of the clocks at some time before {}, so --at may select an earlier moment \
                  than you mean; check the result, or give a version",

@@ -62,7 +62,8 @@ pub(crate) fn run(
                 && style.is_terminal
                 && io::stdin().is_terminal()
                 && io::stderr().is_terminal();
-            if is_asked && (*purge || client.keyspace(name).is_ok()) {
+            let is_live = is_asked && client.keyspace(name).is_ok();
+            if is_asked && (*purge || is_live) {
                 let is_final: bool = *purge || client.levels()?.level < Level::UNDROP;
                 let how = if is_final {
                     "permanently"
@@ -70,7 +71,12 @@ pub(crate) fn run(
                     "(undrop can recover it within the retention period)"
                 };
                 many::confirm(&format!(
-                    "keyspace '{}' with all its keys {how}",
+                    "{}keyspace '{}' with all its keys {how}",
+                    match (purge, is_live) {
+                        (true, true) => "the live ",
+                        (true, false) => "the dropped ",
+                        (false, _) => "",
+                    },
                     notation::shown(name.as_bytes())
                 ))?;
             }

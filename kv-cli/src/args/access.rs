@@ -101,6 +101,9 @@ pub(crate) enum UserCommand {
         /// Remove the password.
         #[arg(long)]
         none: bool,
+        /// Read the new password from this file.
+        #[arg(long, value_name = "FILE", conflicts_with = "none")]
+        password_file: Option<PathBuf>,
     },
     /// Assign a role to a user.
     #[command(after_help = "Example: kv user grant ann reader")]

@@ -46,8 +46,9 @@ pub(crate) enum KeyspaceCommand {
     Drop {
         /// Keyspace name.
         name: String,
-        /// Reclaim the disk space immediately. This cannot be undone. Also works on a keyspace that
-        /// was already dropped.
+        /// Reclaim the disk space immediately. This cannot be undone. If no keyspace has this name
+        /// any more, this purges the dropped ones. To purge a dropped keyspace whose name is in use
+        /// again, first undrop it under another name.
         #[arg(long)]
         purge: bool,
         /// Do not ask for confirmation.
