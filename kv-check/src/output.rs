@@ -62,6 +62,12 @@ fn seems_to_be_a_history(path: &Path, histories: &[PathBuf]) -> bool {
     const HEAD_BYTES_MAX: u64 = 64 * 1024;
     let has_their_extension =
         histories.iter().any(|history| history.extension() == path.extension());
+    // As in `- --report h.jsonl < h.jsonl`.
+    let is_input = histories.iter().any(|history| history.as_os_str() == "-")
+        && is_same_file(path, Path::new("/dev/stdin"));
+    if is_input {
+        return true;
+    }
     if !has_their_extension || !path.is_file() {
         return false;
     }

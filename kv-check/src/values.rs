@@ -2,7 +2,7 @@
 //!
 //! Commands have the names and arguments that Redis gives them, and a reply is a list of words: none
 //! for `OK` and nil, and [`WRONG_TYPE`] or [`ERROR`] alone for a command that fails. Scores are
-//! integers. Members of sets and fields of hashes are told in order.
+//! integers. The model sorts the members of sets and the fields of hashes, but a history may have them in any order.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -90,6 +90,37 @@ impl Command {
 
     pub(crate) fn is_read(&self) -> bool {
         self.is_read
+    }
+
+    /// Returns whether `told` says the same as the model's `reply`, perhaps in the way of Redis or its client
+    /// libraries.
+    pub(crate) fn is_same_reply(&self, told: &[Word], reply: &[Word]) -> bool {
+        if told == reply {
+            return true;
+        }
+        let is_same_set = |size: usize| {
+            let mut items: Vec<&[Word]> = told.chunks(size).collect();
+            items.sort_unstable();
+            items.into_iter().eq(reply.chunks(size))
+        };
+        let is_word =
+            |spelling: &str| matches!(told, [word] if word.eq_ignore_ascii_case(spelling));
+        // Only these replies can be strings that happen to read like an error.
+        let returns_one_value =
+            matches!(self.name, "get" | "hget" | "lpop" | "rpop" | "lrange" | "smembers");
+        match (self.name, told, reply) {
+            (_, [told], [code]) if &**code == WRONG_TYPE => told.starts_with("WRONGTYPE "),
+            (_, [told], [code]) if &**code == ERROR && !returns_one_value => {
+                told.starts_with("ERR ")
+            }
+            ("set" | "ltrim" | "lset", _, []) => is_word("OK") || is_word("true"),
+            ("sismember", _, [number]) => is_word(if &**number == "1" { "true" } else { "false" }),
+            ("smembers", ..) => is_same_set(1),
+            ("hgetall", ..) => is_same_set(2),
+            // Without `WITHSCORES`.
+            ("zrange" | "zrangebyscore", ..) => told.iter().eq(reply.iter().step_by(2)),
+            _ => false,
+        }
     }
 
     fn number(&self, at: usize) -> i64 {

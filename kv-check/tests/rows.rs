@@ -198,7 +198,7 @@ fn error_code_zero_is_a_success() {
             format!(r#"{{"client":1,"start":3,"end":4,"op":"get","output":null,"error":{code}}}"#);
         format!("{put}\n{stale_get}\n")
     };
-    expect(&["-"], &history(0), 1, "violat");
+    expect(&["-"], &history(0), 1, "VIOLATED");
     expect(&["-"], &history(110), 0, "holds");
 }
 
@@ -214,5 +214,73 @@ fn the_initial_value_is_written_like_a_value_of_the_history() {
     ] {
         expect(&["--initial", initial, "-"], &read(output), 0, "holds");
     }
-    expect(&["--initial", "null", "-"], &read(r#""abc""#), 1, "violat");
+    expect(&["--initial", "null", "-"], &read(r#""abc""#), 1, "VIOLATED");
+}
+
+const CSV_HEADER: &str = "client,start,end,key,op,input,output,error\n";
+
+#[test]
+fn no_spelling_of_none_hides_an_operation() {
+    for none in ["0.0", "NA", "None", "NULL", "nan", "<nil>", "[]"] {
+        expect(&["-"], &format!("{CSV_HEADER}a,1,2,x,get,,9,{none}\n"), 1, "VIOLATED");
+    }
+    expect(&["-"], &format!("{CSV_HEADER}a,1,2,x,get,,9,{{}}\n"), 2, "a status");
+}
+
+#[test]
+fn an_unclosed_quote_hides_no_row() {
+    let open = "a,1,2,y,put,1,,\"timed out\n";
+    for rest in ["b,5,6,x,get,,99,\n", "b,5,6,x,put,2,,\"timed out\nb,7,8,z,get,,,\n"] {
+        expect(&["-"], &format!("{CSV_HEADER}{open}{rest}"), 2, "closing quote");
+    }
+    expect(
+        &["-"],
+        &format!("{CSV_HEADER}{open}  at line 1, column 2\"\nb,3,4,x,get,,,\n"),
+        0,
+        "holds",
+    );
+}
+
+#[test]
+fn appended_strings_keep_the_spelling_of_a_number() {
+    let rows = "a,1,2,x,append,1.,,\na,3,4,x,append,20,,\nb,5,6,x,get,,";
+    expect(&["-"], &format!("{CSV_HEADER}{rows}1.20,\n"), 0, "holds");
+    expect(&["-"], &format!("{CSV_HEADER}{rows}1.2,\n"), 1, "VIOLATED");
+}
+
+#[test]
+fn typed_values_accept_the_replies_of_redis() {
+    for (write, count, read, [right, wrong]) in [
+        (r#""sadd","input":["b","a"]"#, "2", r#""smembers""#, [r#"["b","a"]"#, r#"["b","b"]"#]),
+        (r#""sadd","input":"a""#, "1", r#""sismember","input":"a""#, ["true", "false"]),
+        (
+            r#""hset","input":["z",1,"a",2]"#,
+            "2",
+            r#""hgetall""#,
+            [r#"["z",1,"a",2]"#, r#"["z",2,"a",1]"#],
+        ),
+        (
+            r#""zadd","input":[1,"b",2,"a"]"#,
+            "2",
+            r#""zrange","input":[0,-1]"#,
+            [r#"["b","a"]"#, r#"["a","b"]"#],
+        ),
+        (
+            r#""set","input":"v""#,
+            r#""OK""#,
+            r#""llen""#,
+            [r#""WRONGTYPE Operation""#, r#""ERR other""#],
+        ),
+    ] {
+        let history = |output: &str| {
+            let row = |start: u32, op: &str, output: &str| {
+                format!(
+                    r#"{{"client":1,"start":{start},"end":{start},"key":"k","op":{op},"output":{output}}}"#
+                )
+            };
+            [row(1, write, count), row(2, read, output)].join("\n")
+        };
+        expect(&["-", "--model", "values"], &history(right), 0, "holds");
+        expect(&["-", "--model", "values"], &history(wrong), 1, "VIOLATED");
+    }
 }

@@ -30,7 +30,7 @@ impl Object for Typed {
 
     fn apply(&self, state: &mut Value, action: &TypedAction) -> bool {
         let reply = state.run(&action.command);
-        action.reply.as_ref().is_none_or(|told| *told == reply)
+        action.reply.as_ref().is_none_or(|told| action.command.is_same_reply(told, &reply))
     }
 
     fn bytes(&self, state: &Value) -> usize {

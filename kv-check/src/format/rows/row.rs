@@ -129,11 +129,14 @@ impl Values {
     }
 
     fn status(&mut self, has_end: bool) -> Result<Status, String> {
-        // In C and in many protocols, error code 0 means success.
-        let has_error = self
-            .word(Field::Error)
-            .is_some_and(|error| !error.eq_ignore_ascii_case("false") && error != "0");
+        let error = self.word(Field::Error).filter(|error| !means_no_error(error));
         let status = self.word(Field::Status).map(|status| status.to_ascii_lowercase());
+        // Go and JavaScript serialize real errors like this, and other recorders mean that there is none.
+        let is_ambiguous = error.as_deref() == Some("{}");
+        if is_ambiguous && status.is_none() {
+            return Err("a status beside the error {}, which may or may not mean a failure".into());
+        }
+        let has_error = error.is_some() && !is_ambiguous;
         match status.as_deref() {
             Some("ok" | "success") if has_error => {
                 Err("no error in an operation with the status ok".into())
@@ -156,6 +159,29 @@ impl Values {
             None => Ok(Status::Unknown),
         }
     }
+}
+
+/// An operation with an error is excused from the check, so no way of writing "none" may pass for one. In C and in many
+/// protocols, error code 0 means success.
+fn means_no_error(text: &str) -> bool {
+    const SPELLINGS: [&str; 14] = [
+        "",
+        "false",
+        "null",
+        "nil",
+        "<nil>",
+        "none",
+        "undefined",
+        "na",
+        "n/a",
+        "<na>",
+        "nan",
+        "\\n",
+        "[]",
+        "-",
+    ];
+    let text = text.trim();
+    SPELLINGS.iter().any(|spelling| text.eq_ignore_ascii_case(spelling)) || text.parse() == Ok(0.0)
 }
 
 impl Row {

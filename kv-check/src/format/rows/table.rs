@@ -109,6 +109,29 @@ fn syntax_error(error: &serde_json::Error) -> ParseError {
     ParseError { line: error.line().max(1), column: error.column().max(1), expected }
 }
 
+/// Returns whether a row appends to a string.
+fn has_appends(builder: &csv::ReaderBuilder, text: &str) -> bool {
+    let mut records = builder.from_reader(text.as_bytes()).into_records().flatten();
+    let is_op = |name: &str| Field::of(name) == Some(Field::Op);
+    let Some(column) = records.next().and_then(|names| names.iter().position(is_op)) else {
+        return false;
+    };
+    records.any(|row| row.get(column).is_some_and(|op| op.trim().eq_ignore_ascii_case("append")))
+}
+
+/// After a quote that is not closed, CSV reads on until the next one. The record keeps the right length if the file
+/// ends there or that quote is in the same column, and the lines of the cell then add up to at least one whole row.
+fn has_swallowed_a_row(cell: &str, header: &str) -> bool {
+    if !cell.contains('\n') || serde_json::from_str::<&RawValue>(cell).is_ok() {
+        return false;
+    }
+    let delimiter = char::from(delimiter_of(header));
+    let count = |line: &str| line.matches(delimiter).count();
+    let mut counts = cell.lines().map(count);
+    let rest_of_first_row = counts.next().unwrap_or(0);
+    counts.any(|in_line| rest_of_first_row + in_line >= count(header))
+}
+
 fn read_csv(text: &str, sink: &mut Sink<'_>) {
     // Such a line would pass for the header of a table without rows, and so be left out silently.
     if text.trim().lines().count() == 1 && !is_rows(text) {
@@ -120,6 +143,7 @@ fn read_csv(text: &str, sink: &mut Sink<'_>) {
     let mut builder = csv::ReaderBuilder::new();
     builder.delimiter(delimiter_of(header_of(text))).has_headers(false).flexible(true);
     let mut header: Option<csv::StringRecord> = None;
+    let has_appends = has_appends(&builder, text);
     let (mut line, mut offset) = (1, 0);
     for record in builder.from_reader(text.as_bytes()).into_records() {
         let record = match record {
@@ -145,8 +169,17 @@ fn read_csv(text: &str, sink: &mut Sink<'_>) {
             sink(Err(at_line(line, what)));
             continue;
         }
+        if record.iter().any(|cell| has_swallowed_a_row(cell, header_of(text))) {
+            let what = "expected a closing quote; a cell in this row contains the rows after it";
+            sink(Err(at_line(line, what.into())));
+            continue;
+        }
         let json = |name: &str, cell: &str| match Field::of(name) {
             _ if cell.is_empty() => "null".to_owned(),
+            // Appended strings may look like a number, whose spelling matters then.
+            Some(Field::Input | Field::Output) if has_appends && cell.parse::<f64>().is_ok() => {
+                value::quoted(cell)
+            }
             Some(Field::Input | Field::Output) => value::of_cell(cell),
             _ => value::quoted(cell),
         };
