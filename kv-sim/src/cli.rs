@@ -14,7 +14,7 @@ use crate::protocol::{Mutant, Protocol};
 use crate::report::Verdict;
 use crate::runner::{Job, Loaded, Program, RunError, processors};
 use crate::scenario::nearest::nearest;
-use crate::scenario::{LoadError, SEED_LIMIT, Scenario, load_with_text, swarm};
+use crate::scenario::{LoadError, SEED_LIMIT, Scenario, include_warnings, load_with_text, swarm};
 use crate::shrink::Shrink;
 use crate::sweep::{Sweep, part_of};
 use crate::zoo::{self, Ground};
@@ -305,6 +305,7 @@ pub fn run<P: Protocol>(
         }) => Err(CliError::Usage("--workload needs --seed N".into())),
         Some(Command::Explain { scenario, seed, variation }) => {
             load_varied(protocol, &scenario, &variation)
+                .inspect(|loaded| warn_of_ignored_settings(loaded, err))
                 .and_then(|loaded| explain(protocol, &loaded, seed, out))
         }
         Some(Command::Schema) => {
@@ -352,12 +353,7 @@ fn run_one<P: Protocol>(
         outputs.iter().filter_map(|(flag, file)| Some((*flag, file.as_deref()?))).collect();
     refuse_overwriting(&path, &outputs)?;
     outputs.iter().try_for_each(|(flag, file)| refuse_scenario_file(flag, file))?;
-    for name in undrawn_faults(&loaded) {
-        _ = writeln!(
-            err,
-            "warning: `faults.{name}` starts no fault, because `[script]` lists all faults of the run; add a step to `timeline` instead"
-        );
-    }
+    warn_of_ignored_settings(&loaded, err);
     if let Some(id) = &arguments.mutant {
         let rest =
             format!("--seed {} {} --mutant {id}", arguments.seed.unwrap_or(0), path.display());
@@ -431,13 +427,27 @@ fn refuse_overwriting(scenario: &Path, outputs: &[(&str, &Path)]) -> Result<(), 
 
 /// In `--junit *.toml`, the shell makes the first scenario the name of the output.
 fn refuse_scenario_file(flag: &str, file: &Path) -> Result<(), CliError> {
-    if file.is_file() && file.extension().is_some_and(|extension| extension == "toml") {
+    let is_toml = |path: &Path| path.extension().is_some_and(|extension| extension == "toml");
+    if file.is_file() && (is_toml(file) || file.canonicalize().is_ok_and(|target| is_toml(&target)))
+    {
         return Err(CliError::Usage(format!(
             "{flag} would overwrite the scenario {}; name another file",
             file.display()
         )));
     }
     Ok(())
+}
+
+fn warn_of_ignored_settings(loaded: &Loaded, err: &mut dyn Write) {
+    let mut warnings: Vec<String> = include_warnings(&loaded.path);
+    warnings.extend(undrawn_faults(loaded).iter().map(|name| {
+        format!(
+            "`faults.{name}` in {} starts no fault, because `[script]` lists all faults of the run; add a step to \
+             `timeline` instead",
+            loaded.path.display()
+        )
+    }));
+    warnings.iter().for_each(|warning| _ = writeln!(err, "warning: {warning}"));
 }
 
 /// The tables of random faults that a script leaves without effect.
@@ -448,13 +458,15 @@ fn undrawn_faults(loaded: &Loaded) -> Vec<String> {
     };
     let file: toml::Table = loaded.text.parse().unwrap_or_default();
     let tables = file.get("faults").and_then(toml::Value::as_table).into_iter().flatten();
-    let random = tables.filter(|(_, table)| table.get("interval_seconds").is_some());
+    let random = tables.filter(|(_, table)| {
+        ["interval_seconds", "rate"].iter().any(|key| table.get(key).is_some())
+    });
     let is_scripted =
         |name: &String| script.faults.iter().any(|fault| fault.kind.to_string() == *name);
     random.map(|(name, _)| name.clone()).filter(|name| !is_scripted(name)).collect()
 }
 
-/// Copies a file that nobody asked to overwrite, and that may have been edited, to the first free `FILE.N`.
+/// Copies a file that may have been written by hand to the first free `FILE.N`.
 fn back_up(file: &Path, out: &mut dyn Write) -> io::Result<()> {
     let mut candidates =
         (1_u64..).map(|number| PathBuf::from(format!("{}.{number}", file.display())));
@@ -532,6 +544,7 @@ fn run_sweep<P: Protocol>(
     let fix = |loaded: Loaded| vary(protocol, loaded, &arguments.variation);
     let scenarios: Vec<Loaded> =
         scenarios.into_iter().flatten().map(fix).collect::<Result<_, _>>()?;
+    scenarios.iter().for_each(|loaded| warn_of_ignored_settings(loaded, err));
     if let Some(id) = &arguments.mutant {
         find_mutant(protocol, id, &format!("sweep --mutant {id}"))?;
     }
@@ -567,7 +580,7 @@ fn run_shrink<P: Protocol>(
     let named = || format!("{}-{seed}.toml", path.file_stem().unwrap_or_default().display()).into();
     let file: PathBuf = arguments.out.clone().unwrap_or_else(named);
     refuse_overwriting(path, &[("--out", &file)])?;
-    if arguments.out.is_none() && file.is_file() {
+    if file.metadata().is_ok_and(|it| it.is_file() && it.len() > 0) {
         back_up(&file, out)?;
     }
     let shrink = Shrink {

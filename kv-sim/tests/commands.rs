@@ -173,6 +173,20 @@ fn a_file_is_laid_over_those_that_it_includes() {
     );
     assert!(!top.out.contains("lost"), "{}", top.out);
 
+    file(&folder, "parts/five.toml", "include = ['small.toml']\ncluster.nodes = 5");
+    check(
+        &explain("include = ['parts/five.toml', 'parts/base.toml']"),
+        Exit::Holds,
+        &["5 hold 2 shards"],
+    );
+    let step = "timeline = [{ start_seconds = 1, fault = 'crash', target = 'n1' }]";
+    file(&folder, "parts/step.toml", &format!("include = ['small.toml']\n{step}"));
+    let warned: Typed =
+        explain(&format!("include = ['parts/step.toml']\nfaults.crsh = false\n{step}"));
+    for warning in ["replaces the included list", "removes nothing"] {
+        assert!(warned.err.contains(warning), "{}", warned.err);
+    }
+
     let with = |text: &str| {
         file(&folder, "part.toml", text);
         explain("include = ['part.toml']\ncluster.nodes = 3")

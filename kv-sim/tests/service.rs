@@ -65,8 +65,9 @@ fn a_baseline_without_successes_cannot_be_evaluated() {
 }
 
 #[test]
-fn a_stall_that_spans_a_window_shorter_than_its_limit_cannot_be_evaluated() {
-    let goals: &str = "goals.window = [{ from_seconds = 9, to_seconds = 11, stall_max_ms = 3000 }]";
+fn a_stall_in_a_window_shorter_than_its_limit_cannot_be_evaluated() {
+    let goals: &str =
+        "goals.window = [{ from_seconds = 7, to_seconds = 9.5, stall_max_ms = 3000 }]";
     assert_eq!(check(&report(&format!("{PACED}{OUTAGE}{goals}")), "goals")[0], "invalid");
 }
 
@@ -82,7 +83,7 @@ fn a_random_fault_that_a_script_overrides_is_reported() {
     let script: &str =
         "faults.partition.interval_seconds = 2\nscript = { check = 'durability', faults = [] }";
     let (_, printed) = kv_sim(&["--seed", "1"], &format!("{PACED}{script}"));
-    assert!(printed.contains("`faults.partition` starts no fault"), "{printed}");
+    assert!(printed.contains("warning: `faults.partition`"), "{printed}");
 }
 
 #[test]

@@ -93,6 +93,11 @@ pub(crate) fn load_with_text(
     Ok((files.parse(name, kinds)?, files.joined()))
 }
 
+/// The likely mistakes in how a valid scenario combines its files.
+pub(crate) fn include_warnings(path: &Path) -> Vec<String> {
+    Files::read(path).map(|files| files.warnings()).unwrap_or_default()
+}
+
 pub(super) fn read_text(path: &Path) -> Result<String, LoadError> {
     let bytes = match fs::read(path) {
         Ok(bytes) => bytes,

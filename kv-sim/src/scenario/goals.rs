@@ -154,6 +154,17 @@ pub(crate) struct Goals {
     windows: Vec<Window>,
 }
 
+/// A stall is measured only inside its window, so a window that is not longer than the limit would pass any outage.
+fn hides_stall(log: &ServiceLog, window: &Range<u64>, metric: Metric, limit_ms: f64) -> bool {
+    let limit = (limit_ms * 1e6) as u64;
+    if window.end.saturating_sub(window.start) > limit {
+        return false;
+    }
+    // A stall above the limit does not fit into either margin.
+    let with_margins = window.start.saturating_sub(limit)..window.end.saturating_add(limit);
+    metric.value(&log.during(&with_margins), 0.0).is_ok_and(|stall_ms| stall_ms > limit_ms)
+}
+
 impl Goals {
     /// The name of both the table and the check.
     pub(crate) const NAME: &str = "goals";
@@ -204,7 +215,6 @@ impl Goals {
         for window in &self.windows {
             let measured: Range<u64> = window.period.clone().unwrap_or_else(|| log.whole_run());
             let service: Service = log.during(&measured);
-            let length_ms: f64 = measured.end.saturating_sub(measured.start) as f64 / 1e6;
             let period: String = window.name();
             for &(metric, limit) in &window.limits {
                 let (key, name, unit) = metric.labels();
@@ -215,10 +225,11 @@ impl Goals {
                     Ok(f64::INFINITY) => {
                         missed.push(format!("{period}: no {name}, because no operation succeeded"))
                     }
-                    // A stall is measured only inside the window, so this one may be of any length.
-                    Ok(value) if metric.is_stall() && (length_ms..=limit).contains(&value) => undecided.push(format!(
-                        "{period}: cannot evaluate `{key}`: the stall spans the whole window; widen the window"
-                    )),
+                    Ok(_) if metric.is_stall() && hides_stall(log, &measured, metric, limit) => {
+                        undecided.push(format!(
+                            "{period}: cannot evaluate `{key}`: a longer stall overlaps this short window; widen it"
+                        ))
+                    }
                     Ok(value) => {
                         let is_met: bool =
                             if metric.is_minimum() { value >= limit } else { value <= limit };

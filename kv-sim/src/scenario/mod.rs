@@ -36,7 +36,7 @@ use reader::{Problems, Reader};
 
 pub use choice::Source;
 pub(crate) use choice::settled;
-pub(crate) use file::{BUILT_IN, built_in, load_with_text};
+pub(crate) use file::{BUILT_IN, built_in, include_warnings, load_with_text};
 pub use file::{LoadError, load};
 pub(crate) use goals::Goals;
 pub(crate) use plan::{OUT_OF_BUDGET, Plan, Validity};
