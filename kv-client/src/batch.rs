@@ -42,7 +42,8 @@ impl WriteBatch {
         self
     }
 
-    /// Adds a typed update, such as an increment, from [`Plan`](crate::values::Plan). If it fails, the whole batch fails.
+    /// Adds a typed update, such as an increment, from [`Plan`](crate::values::Plan). If it fails, the whole batch
+    /// fails.
     /// A batch with updates needs one request for each of their keys.
     pub fn update(&mut self, request: Request) -> &mut Self {
         self.writes.push(Op::update(request));

@@ -95,7 +95,8 @@ pub struct Client {
 
 /// # Connecting, reading and writing
 impl Client {
-    /// Creates a client for the cluster at `endpoints`, like [`crate::Client::connect`], and starts its background thread.
+    /// Creates a client for the cluster at `endpoints`, like [`crate::Client::connect`], and starts its background
+    /// thread.
     ///
     /// # Errors
     /// Fails if the list is empty, or the thread cannot be started.

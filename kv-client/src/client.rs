@@ -70,8 +70,9 @@ pub(crate) struct Shared {
 impl Client {
     /// Creates a client for the cluster at `endpoints`, and spawns its background task on the current runtime.
     ///
-    /// Each endpoint is a `HOST:PORT`, or a comma-separated list of them (see [`parse_endpoints`]). The client connects on
-    /// the first call, so a wrong or unreachable address is reported there. To check it at startup, call [`Client::map`].
+    /// Each endpoint is a `HOST:PORT`, or a comma-separated list of them (see [`parse_endpoints`]). The client connects
+    /// on the first call, so a wrong or unreachable address is reported there. To check it at startup, call
+    /// [`Client::map`].
     ///
     /// # Errors
     /// [`ConnectError::NoEndpoints`] if the list is empty.
@@ -210,7 +211,8 @@ impl Client {
         self.with_context(|context| context.trace_id = Some(id))
     }
 
-    /// Makes calls part of an OpenTelemetry trace. If it is sampled, nodes with `--otlp` export child spans of `parent`.
+    /// Makes calls part of an OpenTelemetry trace. If it is sampled, nodes with `--otlp` export child spans of
+    /// `parent`.
     #[must_use]
     pub fn with_trace_parent(&self, parent: TraceParent) -> Self {
         self.with_context(|context| {
@@ -227,8 +229,8 @@ impl Client {
 
     /// For proxies: stops waiting for a shard's leader after `time`, or once `has_left` returns true.
     ///
-    /// The call then ends as if it had timed out. Use `has_left` to report that your own client has disconnected, because
-    /// it may send its request again elsewhere.
+    /// The call then ends as if it had timed out. Use `has_left` to report that your own client has disconnected,
+    /// because it may send its request again elsewhere.
     #[must_use]
     pub fn with_leader_wait(
         &self,
@@ -289,6 +291,10 @@ impl Client {
         let _ = self.dropped.send(handle);
     }
 
+    pub(crate) fn roll_back_if_cancelled(&self, handle: TxnHandle) -> RollbackOnDrop<'_> {
+        RollbackOnDrop { client: self, handle }
+    }
+
     /// Carries out a call.
     pub(crate) async fn call(&self, mut call: Call) -> Reply {
         if self.keyspace != KeyspaceId::DEFAULT {
@@ -309,7 +315,18 @@ impl Client {
         }
         let (time_limit, context) = (self.deadline, Arc::clone(&self.context));
         let patience = self.patience.clone();
-        self.ask(|reply| Request::Call { call, time_limit, context, patience, reply }).await?
+        // The caller no longer rolls such a transaction back, but may be cancelled while the queue is full.
+        let rollback = match &call {
+            Call::Txn { txn, op: TxnOp::Commit | TxnOp::Rollback } => {
+                Some(self.roll_back_if_cancelled(*txn))
+            }
+            _ => None,
+        };
+        let request = |reply| {
+            rollback.into_iter().for_each(RollbackOnDrop::disarm);
+            Request::Call { call, time_limit, context, patience, reply }
+        };
+        self.ask(request).await?
     }
 
     /// Sends a request to the task, and returns its reply.
@@ -318,8 +335,27 @@ impl Client {
         request: impl FnOnce(oneshot::Sender<T>) -> Request,
     ) -> Result<T, ClientError> {
         let (reply, receiver) = oneshot::channel();
-        self.requests.send(request(reply)).await.map_err(|_| ClientError::Closed)?;
+        let slot = self.requests.reserve().await.map_err(|_| ClientError::Closed)?;
+        slot.send(request(reply));
         receiver.await.map_err(|_| ClientError::Closed)
+    }
+}
+
+/// Rolls a transaction back if a future is dropped halfway through a step that consists of several calls.
+pub(crate) struct RollbackOnDrop<'a> {
+    client: &'a Client,
+    handle: TxnHandle,
+}
+
+impl RollbackOnDrop<'_> {
+    pub(crate) fn disarm(self) {
+        std::mem::forget(self);
+    }
+}
+
+impl Drop for RollbackOnDrop<'_> {
+    fn drop(&mut self) {
+        self.client.drop_transaction(self.handle);
     }
 }
 

@@ -20,9 +20,11 @@ pub enum Consistency {
     /// The read sees every write that was acknowledged to any client before it began. The shard's leader serves it.
     #[default]
     Linearizable,
-    /// The read sees at least this client's own writes and everything that it has read before. Any replica can serve it.
+    /// The read sees at least this client's own writes and everything that it has read before. Any replica can serve
+    /// it.
     Sequential,
-    /// Bounded staleness: the read sees every write that was acknowledged more than `max_age` ago. Any replica can serve it.
+    /// Bounded staleness: the read sees every write that was acknowledged more than `max_age` ago. Any replica can
+    /// serve it.
     Stale {
         /// Maximum age by the clock of the answering node, rounded down to whole milliseconds.
         max_age: Duration,
@@ -128,9 +130,11 @@ impl Client {
         }
     }
 
-    /// Makes later sequential reads of this client and its clones see everything that a [token](Client::session_token) covers.
+    /// Makes later sequential reads of this client and its clones see everything that a [token](Client::session_token)
+    /// covers.
     ///
-    /// If the cluster never issued the token, those reads fail with [`FutureTimestamp`](crate::Refusal::FutureTimestamp).
+    /// If the cluster never issued the token, those reads fail with
+    /// [`FutureTimestamp`](crate::Refusal::FutureTimestamp).
     ///
     /// # Errors
     /// Only [`ClientError::Closed`].

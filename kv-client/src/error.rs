@@ -27,14 +27,14 @@ pub enum ConnectError {
 
 /// The error of a call. Classify it with these methods rather than by its variants or its text:
 ///
-/// | Method | Meaning | What to do |
-/// |---|---|---|
-/// | [`is_outcome_unknown`](Self::is_outcome_unknown) | The write may have taken effect. | Retry only if it is idempotent, or look up the [outcome](crate::Client::outcome) of a transaction. |
-/// | [`is_retryable`](Self::is_retryable) | A timeout, an abort or a rate limit. | Retry, not before [`retry_after`](Self::retry_after). |
-/// | [`is_aborted`](Self::is_aborted) | The transaction was aborted. | Run it again from the start. |
-/// | [`is_denied`](Self::is_denied) | Authentication failed, or a permission is missing. | Fix the credentials or roles. |
-/// | [`is_snapshot_too_old`](Self::is_snapshot_too_old) | The snapshot is past the retention period. | Take a new one. |
-/// | [`kind`](Self::kind) | The request does not fit the data or the schema. | Match on the [`ErrorKind`]. |
+/// - [`is_outcome_unknown`](Self::is_outcome_unknown): the write may have taken effect. Retry only if it is idempotent,
+///   or look up the [outcome](crate::Client::outcome) of a transaction.
+/// - [`is_retryable`](Self::is_retryable): a timeout, an abort or a rate limit. Retry, but not before
+///   [`retry_after`](Self::retry_after).
+/// - [`is_aborted`](Self::is_aborted): the transaction was aborted. Run it again from the start.
+/// - [`is_denied`](Self::is_denied): authentication failed, or a permission is missing.
+/// - [`is_snapshot_too_old`](Self::is_snapshot_too_old): the snapshot is past the retention period. Take a new one.
+/// - [`kind`](Self::kind): the request does not fit the data or the schema. Match on the [`ErrorKind`].
 ///
 /// Nothing was changed in any case but the first.
 #[derive(Debug, thiserror::Error)]
@@ -73,8 +73,8 @@ impl ClientError {
         matches!(self, Self::Call { call: CallError::Refused(Refusal::InvalidStep { .. }), .. })
     }
 
-    /// Returns the reason if the request does not fit the data or the schema, such as a wrong type, a duplicate in a unique
-    /// index or an expired lease. Returns `None` for all other errors, such as timeouts and aborts.
+    /// Returns the reason if the request does not fit the data or the schema, such as a wrong type, a duplicate in a
+    /// unique index or an expired lease. Returns `None` for all other errors, such as timeouts and aborts.
     pub fn kind(&self) -> Option<ErrorKind> {
         let Self::Call { call: CallError::Refused(Refusal::Other { code, .. }), .. } = self else {
             return None;

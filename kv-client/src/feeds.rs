@@ -132,8 +132,8 @@ impl Watch {
     /// Waits for the next event. This is cancel safe: dropping the future loses no event.
     ///
     /// # Errors
-    /// If the error [is retryable](ClientError::is_retryable), as during an outage, call this again to continue without a
-    /// gap. [`Watch::into_stream`] does that for you.
+    /// If the error [is retryable](ClientError::is_retryable), as during an outage, call this again to continue without
+    /// a gap. [`Watch::into_stream`] does that for you.
     pub async fn next(&mut self) -> Result<Event, ClientError> {
         self.0.next().await
     }

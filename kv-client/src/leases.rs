@@ -5,8 +5,8 @@
 //!
 //! # Take a lock
 //!
-//! A paused process can lose its lock without noticing, and then overwrite the work of the next holder. To prevent that,
-//! write through [`Client::with_guard`], or call [`Transaction::guard`], with the lock's fencing token:
+//! A paused process can lose its lock without noticing, and then overwrite the work of the next holder. To prevent
+//! that, write through [`Client::with_guard`], or call [`Transaction::guard`], with the lock's fencing token:
 //!
 //! ```no_run
 //! use std::time::Duration;
@@ -110,7 +110,8 @@ pub struct Lock {
 
 /// # Leases and locks
 impl Client {
-    /// Returns the low-level operations on leases and locks. The first call in a cluster creates the `kv.system` keyspace.
+    /// Returns the low-level operations on leases and locks. The first call in a cluster creates the `kv.system`
+    /// keyspace.
     ///
     /// # Errors
     /// Fails if the cluster is unavailable, or below format version 2.
@@ -121,10 +122,12 @@ impl Client {
         Ok(Leases { store: self.clone(), system, shard_count })
     }
 
-    /// Creates a lease, and renews it in the background three times per TTL; see [`leases`](crate::leases) for examples.
+    /// Creates a lease, and renews it in the background three times per TTL; see [`leases`](crate::leases) for
+    /// examples.
     ///
     /// # Errors
-    /// Fails if the cluster is unavailable or the TTL is out of range. A lease that may have been created expires by itself.
+    /// Fails if the cluster is unavailable or the TTL is out of range. A lease that may have been created expires by
+    /// itself.
     #[doc(alias = "lock", alias = "mutex")]
     pub async fn lease(&self, ttl: Duration) -> Result<Lease, ClientError> {
         let leases: Leases = self.leases().await?;
@@ -152,8 +155,8 @@ impl Client {
 
     /// Waits until the holder of a lock, or leader of an election, has a token other than `known`, and returns it.
     ///
-    /// Pass `None` to wait for any holder, and then that holder's token to wait for a change. Returns `None` if the lock
-    /// has become free.
+    /// Pass `None` to wait for any holder, and then that holder's token to wait for a change. Returns `None` if the
+    /// lock has become free.
     ///
     /// # Errors
     /// Fails if the cluster is unavailable or the read is not permitted.
@@ -438,8 +441,10 @@ impl Transaction {
         token: Timestamp,
     ) -> Result<(), ClientError> {
         let name: Key = self.client.qualified(name);
+        let rollback = self.client.roll_back_if_cancelled(self.handle);
         let result =
             async { self.client.leases().await?.guard(self.handle, &name, token).await }.await;
+        rollback.disarm();
         self.end_unless_ok(result).await
     }
 
@@ -471,9 +476,11 @@ impl Transaction {
 
     async fn attach_as(&mut self, key: Bytes, attached: Attached) -> Result<(), ClientError> {
         let key: Key = self.client.qualified(key);
+        let rollback = self.client.roll_back_if_cancelled(self.handle);
         let result =
             async { self.client.leases().await?.attach(self.handle, attached.lease, &key).await }
                 .await;
+        rollback.disarm();
         self.attached.insert(key, attached);
         self.end_unless_ok(result).await
     }

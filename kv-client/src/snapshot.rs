@@ -194,10 +194,12 @@ impl Client {
         self.call(Call::Timestamp).await.map(answer::timestamp)
     }
 
-    /// Returns a [`Snapshot`] of the past, at the timestamp of another snapshot or at any version. This sends no request.
+    /// Returns a [`Snapshot`] of the past, at the timestamp of another snapshot or at any version. This sends no
+    /// request.
     ///
-    /// Its reads fail with [`Refusal::SnapshotTooOld`](crate::Refusal::SnapshotTooOld) beyond the retention period, and with
-    /// [`Refusal::FutureTimestamp`](crate::Refusal::FutureTimestamp) if the cluster has not issued the timestamp yet.
+    /// Its reads fail with [`Refusal::SnapshotTooOld`](crate::Refusal::SnapshotTooOld) beyond the retention period, and
+    /// with [`Refusal::FutureTimestamp`](crate::Refusal::FutureTimestamp) if the cluster has not issued the timestamp
+    /// yet.
     ///
     /// ```no_run
     /// # async fn example(client: kv_client::Client) -> Result<(), kv_client::ClientError> {

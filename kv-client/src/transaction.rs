@@ -24,8 +24,8 @@ use crate::leases::Attached;
 /// Use [`Client::begin`] to do both yourself.
 ///
 /// Reads lock their keys until the transaction ends. Writes are buffered in the client until the commit, and the
-/// transaction's own reads see them. An error ends the transaction, except that of a [typed operation](crate::values) or a
-/// [JSON conversion](crate::json) that does not fit its value.
+/// transaction's own reads see them. An error ends the transaction, except that of a [typed operation](crate::values)
+/// or a [JSON conversion](crate::json) that does not fit its value.
 ///
 /// A transaction is rolled back if you drop it, or if it lasts longer than a minute. If you drop the future of an
 /// operation, the next operation ends the transaction, because the effect of the interrupted one is unknown.
@@ -65,8 +65,8 @@ impl Transaction {
     }
 
     /// Switches the following operations to the keyspace of `other`, so that one transaction can span keyspaces.
-    /// `other` must be a client of the same cluster; see [`Client::keyspace`]. If it is [fenced](Client::with_guard), so is the
-    /// transaction.
+    /// `other` must be a client of the same cluster; see [`Client::keyspace`]. If it is [fenced](Client::with_guard),
+    /// so is the transaction.
     pub fn use_keyspace_of(&mut self, other: &Client) {
         self.client.keyspace = other.keyspace;
         if let Some(guard) = &other.guard {
@@ -91,8 +91,8 @@ impl Transaction {
 
     /// Reads a key under an exclusive lock, like `SELECT ... FOR UPDATE` in SQL.
     ///
-    /// Use it for keys that you intend to write. Two transactions that both [`get`](Transaction::get) a key and then write it
-    /// deadlock, and one of them is aborted.
+    /// Use it for keys that you intend to write. Two transactions that both [`get`](Transaction::get) a key and then
+    /// write it deadlock, and one of them is aborted.
     ///
     /// # Errors
     /// Any error ends the transaction, and none of it takes effect.
@@ -262,16 +262,18 @@ impl Drop for Transaction {
 impl Client {
     /// Runs `body` in a transaction, commits it, and returns the result of `body`.
     ///
-    /// If the transaction is aborted, as after a deadlock or a leader change, `body` runs again after a backoff. A retry keeps
-    /// the priority of the first attempt, so it cannot starve. The client's timeout applies to all attempts together.
+    /// If the transaction is aborted, as after a deadlock or a leader change, `body` runs again after a backoff. A
+    /// retry keeps the priority of the first attempt, so it cannot starve. The client's timeout applies to all attempts
+    /// together.
     ///
     /// - Side effects of `body` outside of the transaction must be safe to repeat.
     /// - If `body` returns `Ok`, its writes are committed. If it returns an error, they are discarded.
-    /// - Reads are validated when the attempt ends, so during a leader change `body` may see an outdated value in an attempt
-    ///   that is then retried. Whatever this method returns, including an error of `body`, rests on valid reads.
+    /// - Reads are validated when the attempt ends, so during a leader change `body` may see an outdated value in an
+    ///   attempt that is then retried. Whatever this method returns, including an error of `body`, rests on valid
+    ///   reads.
     ///
-    /// In a spawned task, the closure must be `async move` and own what it captures. Otherwise the compiler reports that
-    /// "`Send` is not general enough".
+    /// In a spawned task, the closure must be `async move` and own what it captures. Otherwise the compiler reports
+    /// that "`Send` is not general enough".
     ///
     /// ```no_run
     /// # fn example(client: kv_client::Client, name: String) {
@@ -348,6 +350,7 @@ impl Client {
     /// Finds out whether a transaction or batch with an unknown outcome was committed. Any client can ask.
     ///
     /// If the transaction is still undecided, this aborts it, so the result is final.
+    /// Ask promptly: the cluster may discard the outcome once the client that committed has made 512 more requests.
     ///
     /// ```no_run
     /// use kv_client::{Client, ClientError, TxnOutcome, WriteBatch};
@@ -360,8 +363,8 @@ impl Client {
     /// ```
     ///
     /// # Errors
-    /// [`CallError::OutcomeForgotten`] if the cluster no longer has the outcome, and [`CallError::WrongOutcomeId`] if the ID
-    /// is from another cluster. After a timeout, ask again.
+    /// [`CallError::OutcomeForgotten`] if the cluster no longer has the outcome, and [`CallError::WrongOutcomeId`] if
+    /// the ID is from another cluster. After a timeout, ask again.
     pub async fn outcome(&self, id: &OutcomeId) -> Result<TxnOutcome, ClientError> {
         self.call(Call::Outcome { id: *id }).await.map(answer::outcome)
     }

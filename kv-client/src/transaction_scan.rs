@@ -17,7 +17,8 @@ use crate::transaction::Transaction;
 
 /// # Scans
 impl Transaction {
-    /// Reads and locks the first page of a range; see [`Snapshot::page`](crate::Snapshot::page) and [`Transaction::scan`].
+    /// Reads and locks the first page of a range; see [`Snapshot::page`](crate::Snapshot::page) and
+    /// [`Transaction::scan`].
     ///
     /// # Errors
     /// Any error ends the transaction, and none of it takes effect.
@@ -63,8 +64,8 @@ impl Transaction {
 
     /// Scans a range like [`Snapshot::scan`](crate::Snapshot::scan), including this transaction's writes.
     ///
-    /// The part that you have read is under a shared lock, so nobody can change, insert or delete keys in it (no phantoms)
-    /// until the transaction ends. The lock can extend somewhat beyond the last key read.
+    /// The part that you have read is under a shared lock, so nobody can change, insert or delete keys in it (no
+    /// phantoms) until the transaction ends. The lock can extend somewhat beyond the last key read.
     ///
     /// ```no_run
     /// use futures_util::TryStreamExt;
@@ -112,7 +113,8 @@ impl TransactionScan<'_> {
         Ok(Some(self.cursor.take(page)))
     }
 
-    /// Converts the scan into a [`Stream`] of rows, which fetches and locks pages as you read it and ends after an error.
+    /// Converts the scan into a [`Stream`] of rows, which fetches and locks pages as you read it and ends after an
+    /// error.
     pub fn into_stream(self) -> impl Stream<Item = Result<Row, ClientError>> + Send + Unpin {
         pages::items(self)
     }

@@ -1,6 +1,7 @@
 //! The conveniences of the Rust client: JSON values, streams and iterators, and blocking watches and locks.
 
 use std::collections::BTreeMap;
+use std::task::Poll;
 use std::thread;
 use std::time::Duration;
 
@@ -244,7 +245,54 @@ fn a_fence_survives_another_guard_and_a_switch_of_keyspaces() {
     });
     assert_eq!(kind(result), Some(ErrorKind::NotHolder));
     let again = lease.lock("old").unwrap();
-    both.with_guard(client.qualified("old"), again.token()).put("k", "v").unwrap();
+    let fresh = both.with_guard(client.qualified("old"), again.token());
+    fresh.put("k", "v").unwrap();
+    let result = stale.transact(|txn| {
+        txn.put("k", "stale")?;
+        txn.use_keyspace_of(&fresh);
+        Ok(())
+    });
+    assert_eq!(kind(result), Some(ErrorKind::NotHolder));
+}
+
+/// Polls a future until it has been woken `count` times, and then drops it. Returns false if it finishes first.
+async fn cancel_after<T>(count: usize, future: impl Future<Output = T>) -> bool {
+    let mut future = std::pin::pin!(future);
+    let mut left = count;
+    std::future::poll_fn(|context| match future.as_mut().poll(context) {
+        Poll::Ready(_) => Poll::Ready(false),
+        Poll::Pending if left == 0 => Poll::Ready(true),
+        Poll::Pending => {
+            left -= 1;
+            Poll::Pending
+        }
+    })
+    .await
+}
+
+#[tokio::test]
+async fn a_cancelled_fence_neither_keeps_its_locks_nor_lets_the_transaction_commit() {
+    let cluster = thread::spawn(|| Cluster::start(1)).join().unwrap();
+    let client = Client::connect(vec![cluster.endpoints()]).unwrap();
+    let lock = client.lease(TTL).await.unwrap().lock("job").await.unwrap();
+    let fenced = client.with_guard(client.qualified("job"), lock.token());
+    for count in 0.. {
+        let mut txn = fenced.begin().await.unwrap();
+        txn.get_for_update("k").await.unwrap();
+        txn.put("k", "fenced").await.unwrap();
+        if !cancel_after(count, txn.commit()).await {
+            break;
+        }
+        client.put("k", "other").await.unwrap();
+    }
+    for count in 0.. {
+        let mut txn = client.begin().await.unwrap();
+        txn.put("k", "unfenced").await.unwrap();
+        if !cancel_after(count, txn.guard("job", Timestamp(5))).await {
+            break;
+        }
+        txn.commit().await.unwrap_err();
+    }
 }
 
 #[tokio::test]

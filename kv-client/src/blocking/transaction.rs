@@ -111,8 +111,8 @@ impl Client {
         self.transact_with_retries(u32::MAX, body).map(|(answer, _)| answer)
     }
 
-    /// Like [`Client::transact`], with at most `retries` retries. Also returns the version of the writes, or `None` if there
-    /// were none.
+    /// Like [`Client::transact`], with at most `retries` retries. Also returns the version of the writes, or `None` if
+    /// there were none.
     ///
     /// # Errors
     /// Those of [`Client::transact`].

@@ -3,7 +3,7 @@
 //! The guard applies where calls leave the client, so no kind of write can forget it. A transaction checks the token
 //! before it commits, any other write of keys becomes a transaction, and changes that cannot be one are rejected.
 
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 use std::pin::Pin;
 use std::sync::Arc;
 
@@ -21,9 +21,9 @@ use crate::driver::{self, Reply};
 use crate::transaction::Attempts;
 use crate::{Client, ClientError, Transaction};
 
-/// The fencing token that must hold each lock.
+/// Locks, each with a fencing token that must hold it.
 #[derive(Debug)]
-pub(crate) struct Guard(BTreeMap<Key, Timestamp>);
+pub(crate) struct Guard(BTreeSet<(Key, Timestamp)>);
 
 /// # Fenced writes
 impl Client {
@@ -32,18 +32,26 @@ impl Client {
     ///
     /// Guards for different locks add up, and a new token for the same lock replaces the old one.
     /// Writes to eventual keyspaces and administrative changes cannot be fenced, so this handle rejects them.
+    /// A [lease](Client::lease) that you create through it is fenced too, and so is lost with the lock.
     #[doc(alias = "fence")]
     #[must_use]
     pub fn with_guard(&self, lock: Key, token: Timestamp) -> Self {
+        let mut tokens = self.tokens();
+        tokens.retain(|(other, _)| *other != lock);
+        tokens.insert((lock, token));
         let mut client: Self = self.clone();
-        client.add_guard(&Guard([(lock, token)].into()));
+        client.guard = Some(Arc::new(Guard(tokens)));
         client
     }
 
+    /// Replaces no token, because a transaction may already have written under it.
     pub(crate) fn add_guard(&mut self, more: &Guard) {
-        let mut tokens = self.guard.as_ref().map(|guard| guard.0.clone()).unwrap_or_default();
-        tokens.extend(more.0.clone());
+        let tokens = &self.tokens() | &more.0;
         self.guard = Some(Arc::new(Guard(tokens)));
+    }
+
+    fn tokens(&self) -> BTreeSet<(Key, Timestamp)> {
+        self.guard.as_ref().map(|guard| guard.0.clone()).unwrap_or_default()
     }
 
     /// Returns whether this handle comes from [`Client::with_guard`].
@@ -68,13 +76,16 @@ impl Guard {
     async fn dispatch(&self, client: Client, call: Call) -> Reply {
         match &call {
             Call::Txn { txn, op: TxnOp::Commit } => {
+                let rollback = client.roll_back_if_cancelled(*txn);
                 let checked = async {
                     for (lock, token) in &self.0 {
                         client.leases().await?.guard(*txn, lock, *token).await?;
                     }
                     Ok(())
                 };
-                if let Err(error) = checked.await {
+                let result = checked.await;
+                rollback.disarm();
+                if let Err(error) = result {
                     _ = client.send(Call::Txn { txn: *txn, op: TxnOp::Rollback }).await;
                     return Err(error);
                 }
