@@ -178,8 +178,9 @@ impl Node {
         let before = self.core.now;
         self.core.advance(now);
         if self.core.notice_gap(before) {
-            self.oracle.on_gap();
-            self.catalogs.on_gap(self.core.now.saturating_since(before));
+            let length = self.core.now.saturating_since(before);
+            self.oracle.on_gap(length);
+            self.catalogs.on_gap(length);
         }
     }
 

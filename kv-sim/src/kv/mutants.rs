@@ -427,7 +427,8 @@ pub(super) const ALL: &[Mutant] = mutants! {
     Core::ManualBackupPruned: "recovery/bucket", 10, "restore-points";
     Core::IssuesBeforeStep: "time/three-nodes", 1, "clock-part";
     Core::StepsOnOwnClock: "time/three-nodes", 2, "clock-part";
-    Core::MonotonicJumpTrusted: "regression/monotonic-jump", 1, "locks";
+    Core::MonotonicJumpTrusted: "regression/monotonic-jump", 1, "clock-part";
+    Core::GapCountsUnconfirmed: "regression/monotonic-jump", 2, "clock-part";
     Core::StepLimitIgnored: "time/single-node", 1, "clock-part";
     Core::InheritedLagSkipped: "time/three-nodes", 0, "time";
     Core::StepsTwice: "time/three-nodes", 2, "clock-part";

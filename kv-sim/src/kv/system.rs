@@ -202,7 +202,7 @@ impl KvSystem {
             ),
             progress: Progress::default(),
             safety_nets: SafetyNets::new(&scenario.never)?,
-            clock_part: ClockPart::new(scenario.faults.iter().map(FaultSpec::kind)),
+            clock_part: ClockPart::of(scenario),
             calendar: workload.moves_clocks().then(Calendar::default),
             diagnosis: (scenario.expect == Expect::Diagnosis)
                 .then(|| Diagnosis::new(scenario.safety)),
@@ -337,6 +337,7 @@ impl System for KvSystem {
 
     fn prepare(&mut self, conditions: &Conditions) {
         self.timeline.allowances.add_limits(conditions);
+        self.clock_part.add_timeline(&conditions.timeline);
     }
 
     fn convergence_allowance(&self) -> u64 {

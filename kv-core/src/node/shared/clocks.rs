@@ -56,8 +56,6 @@ pub(crate) struct OtherClocks {
     cluster: Option<i64>,
     /// The last jump of the own clock.
     pub(crate) jumped_at: Instant,
-    /// The end of the last gap between two steps.
-    pub(crate) gap_at: Option<Instant>,
     /// True from a gap until the next reading. The old readings are still the best guess for that long.
     has_gap: bool,
     told_at: SortedMap<NodeId, Instant>,
@@ -93,7 +91,6 @@ impl Core {
         if self.now < before + GAP_MIN.max(self.config.timings.heartbeat * 4) {
             return false;
         }
-        self.other_clocks.gap_at = Some(self.now);
         self.other_clocks.has_gap = true;
         self.other_clocks.cluster = None;
         self.forget_agreement(self.now);

@@ -83,6 +83,8 @@ pub(crate) struct Oracle {
     /// The time at which the last applied raise was proposed if this node proposed it, or else
     /// applied; at first the start of the process.
     raised_at: Instant,
+    /// The part of the time since then in which the monotonic clock may have jumped.
+    gap: Duration,
     stepping: Stepping,
 }
 
@@ -336,6 +338,13 @@ impl Oracle {
         if self.raising.as_ref().is_some_and(|raising| raising.term == term) {
             return;
         }
+        if !self.gap.is_zero() {
+            let Some(is_confirmed) = stepping::is_gap_confirmed(core) else { return };
+            let gap = mem::take(&mut self.gap);
+            if !is_confirmed && !planted!(GapCountsUnconfirmed) {
+                self.raised_at = (self.raised_at + gap).min(core.now);
+            }
+        }
         let (at, clocks) = (core.now, core.clocks());
         let elapsed = at.saturating_since(self.raised_at);
         let raise = match self.issuer.as_mut().filter(|issuer| issuer.term() == term) {
@@ -362,6 +371,7 @@ impl Oracle {
     ) {
         core.note_cluster_time(bound);
         let since = mem::replace(&mut self.raised_at, core.now);
+        self.gap = Duration::ZERO;
         let is_it = |raising: &mut Raising| raising.index == index;
         let Some(Raising { term, at, .. }) = self.raising.take_if(is_it) else { return };
         let meta = core.replicas.get(&ShardId::META);
@@ -396,7 +406,8 @@ impl Oracle {
 
     /// The monotonic clock may have jumped, and the issuer would follow it. A new issuer starts from the bound, once
     /// the other clocks are known again.
-    pub(crate) fn on_gap(&mut self) {
+    pub(crate) fn on_gap(&mut self, length: Duration) {
+        self.gap += length;
         (self.issuer, self.raising) = (None, None);
     }
 

@@ -60,6 +60,16 @@ pub(super) fn step_to(core: &Core, start: Timestamp) -> Option<(Timestamp, Durat
     Some((Timestamp::at_millis(step.from_ms), Duration::from_millis(step.gained_ms)))
 }
 
+/// Returns whether the clocks confirm that the last gap of the monotonic clock was real time. None while new readings
+/// may still arrive: the old ones would confirm a jump.
+pub(super) fn is_gap_confirmed(core: &Core) -> Option<bool> {
+    if core.agreed_time().is_none() {
+        return (core.now >= core.other_clocks.jumped_at + AGREEMENT_WAIT).then_some(false);
+    }
+    // Catching up with the clocks would also close a lag from before the gap. A step keeps that.
+    Some(!can_step(core) || known_lag(core).is_some_and(|lag| lag <= AHEAD))
+}
+
 impl Stepping {
     pub(super) fn open(&mut self, core: &mut Core) {
         self.opened_at = core.now;
@@ -82,12 +92,6 @@ impl Stepping {
         // After a crash the level and the lag may be in the part of the log that is not applied again yet.
         let may_be_stale = core.identity.lock >= Level::TIME_STEPS && !meta.knows_its_past();
         if may_be_stale && !(is_agreed && can_step(core)) {
-            return None;
-        }
-        // Until new readings arrive, the old ones confirm a jump of the monotonic clock.
-        let is_after_gap =
-            core.other_clocks.gap_at.is_some_and(|at| core.now < at + AGREEMENT_WAIT);
-        if is_after_gap && !is_agreed {
             return None;
         }
         if !can_step(core) {

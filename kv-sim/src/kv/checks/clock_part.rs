@@ -9,11 +9,16 @@ use std::time::Duration;
 use kv_core::id::{Term, Timestamp};
 use kv_core::oracle::AHEAD;
 
-use crate::engine::{Check, FaultKind, ProcessId, Violation};
+use crate::engine::{
+    Check, FaultKind, FaultSpec, ProcessId, Selector, TimelineFault, TimelineStep, Violation,
+};
 use crate::kv::cluster::wall_clocks::true_time;
+use crate::scenario::Scenario;
 
 /// Tolerance for requests that wait, and for rounding to whole milliseconds.
 const SLACK_MS: u64 = 100;
+/// Tolerance for a jump that is too short to be noticed, and for the changes of leaders that it causes.
+const JUMP_SLACK_MS: u64 = 30_000;
 const NAME: &str = "clock-part";
 
 /// A timestamp's clock part, and when it was issued; both in milliseconds.
@@ -28,6 +33,8 @@ struct Issued {
 pub(in crate::kv) struct ClockPart {
     /// True if clocks are made to run wrong: then no server can know the elapsed time.
     is_excused: bool,
+    /// True if the excuse is one jump of one clock among several, which the others must expose.
+    has_single_jump: bool,
     /// True if most wall clocks are right, so that the clock part must be.
     is_true: bool,
     /// True if members change, and with them the median wall clock that a leader may follow.
@@ -41,7 +48,25 @@ pub(in crate::kv) struct ClockPart {
 }
 
 impl ClockPart {
-    pub(in crate::kv) fn new(faults: impl IntoIterator<Item = FaultKind>) -> Self {
+    pub(in crate::kv) fn of(scenario: &Scenario) -> Self {
+        // The faults of a timeline are declared with the length of the run as their interval.
+        let has_random_faults = scenario.faults.iter().any(|fault| match *fault {
+            FaultSpec::ClockJump { interval, .. } => interval != scenario.safety,
+            FaultSpec::ClockDrift { .. } | FaultSpec::ClockFreeze { .. } => true,
+            _ => false,
+        });
+        let kinds = scenario.faults.iter().map(FaultSpec::kind);
+        Self {
+            has_single_jump: scenario.cluster.nodes >= 3 && !has_random_faults,
+            ..Self::new(kinds)
+        }
+    }
+
+    pub(in crate::kv) fn add_timeline(&mut self, timeline: &[TimelineStep]) {
+        self.has_single_jump &= moves_one_clock_once(timeline);
+    }
+
+    fn new(faults: impl IntoIterator<Item = FaultKind>) -> Self {
         let bends_clocks = |kind| {
             matches!(kind, FaultKind::ClockDrift | FaultKind::ClockFreeze | FaultKind::ClockJump)
         };
@@ -59,11 +84,14 @@ impl ClockPart {
         now: u64,
         (term, last): (Term, Timestamp),
     ) -> Result<(), Violation> {
-        if last <= self.last || self.is_excused {
+        if last <= self.last || (self.is_excused && !self.has_single_jump) {
             return Ok(());
         }
         (self.last, self.count) = (last, self.count + 1);
         let issued = Issued { now: now / 1_000_000, shown: last.millis() };
+        if self.is_excused {
+            return check_most(*self.slowest.get_or_insert(issued), issued, JUMP_SLACK_MS);
+        }
         let error_ms: u64 = issued.shown.abs_diff(true_time(now).millis());
         if self.is_true && error_ms > AHEAD.as_millis() as u64 {
             return Err(Violation {
@@ -91,13 +119,27 @@ impl ClockPart {
     }
 
     pub(in crate::kv) fn judge(&self) -> Check {
-        match self.is_excused {
+        match self.is_excused && !self.has_single_jump {
             true => Check::skipped(NAME, "clock faults were injected"),
             false => {
                 Check::pass(NAME, format!("timestamps tracked real time over {} steps", self.count))
             }
         }
     }
+}
+
+fn moves_one_clock_once(timeline: &[TimelineStep]) -> bool {
+    let sets_clock = |fault: TimelineFault| {
+        matches!(fault, TimelineFault::ClockJump(_) | TimelineFault::WrongClock(_))
+    };
+    let jumps: Vec<_> = timeline.iter().filter(|step| sets_clock(step.fault)).collect();
+    let [jump] = jumps[..] else { return false };
+    let has_one_target = match &jump.targets[..] {
+        [Selector::Leader(_) | Selector::Follower(_)] => true,
+        [Selector::Fixed(processes)] => processes.len() == 1,
+        _ => false,
+    };
+    has_one_target && jump.starts.len() == 1
 }
 
 fn check_least(from: Issued, to: Issued) -> Result<(), Violation> {

@@ -842,4 +842,6 @@ declare_mutants! {
     SelectSkipsVacate = "select-skips-vacate",
     /// Cluster time follows a jump of the meta leader's monotonic clock.
     MonotonicJumpTrusted = "monotonic-jump-trusted",
+    /// After such a jump, cluster time catches up with the median of clocks that disagree.
+    GapCountsUnconfirmed = "gap-counts-unconfirmed",
 }
