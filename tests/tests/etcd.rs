@@ -164,8 +164,13 @@ fn a_header_written_through_another_api_affects_no_other_key() {
 
     // A store that is used only for locks is often empty.
     post(&address, "kv/deleterange", &json!({ "key": "AA==", "range_end": "AA==" }));
-    client.put("{e}a", stored).unwrap();
+    let huge = kv_core::revision::Header { create_revision: 1 << 50, write_count: 1, lease: 0 };
+    client.put("{e}a", huge.encode(b"v")).unwrap();
     assert_eq!(number(&range()["header"]["revision"]), 6);
+    // As the `kv migrate` of 0.4.0 does. New keys must queue behind the copied one at once.
+    client.put("{e}a", stored).unwrap();
+    assert_eq!(number(&range()["kvs"][0]["create_revision"]), 1_000);
+    assert_eq!(number(&range()["header"]["revision"]), 1_001);
 }
 
 #[test]

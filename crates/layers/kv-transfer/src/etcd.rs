@@ -28,13 +28,14 @@ async fn home<S: Handle>(
     }
 }
 
-/// The current revision of the etcd keyspace, if it counts writes.
+/// The current revision of the etcd keyspace if it counts writes, 0 if it follows the clock, and none if it is
+/// inactive.
 pub(crate) async fn counted_revision<S: Handle>(
     store: &S,
     keyspace: Option<KeyspaceId>,
 ) -> Result<Option<i64>, S::Error> {
     let Some(home) = home(store, keyspace).await? else { return Ok(None) };
-    Ok(home.status(store).await?.filter(|status| status.is_counted).map(|status| status.revision))
+    Ok(home.status(store).await?.map(|status| if status.is_counted { status.revision } else { 0 }))
 }
 
 /// The keys of the etcd keyspace that have a lease at a timestamp, with their versions.

@@ -86,8 +86,9 @@ pub(crate) enum SchemaItem {
 }
 
 impl SchemaItem {
-    /// A counted etcd revision that is at least that of the backup's moment. It has the form of a feed of no saved
-    /// keyspace, which earlier releases ignore. A new kind of item would stop their restores and standbys.
+    /// A counted etcd revision that is at least that of the backup's moment, or 0 for one that follows the clock. It
+    /// has the form of a feed of no saved keyspace, which earlier releases ignore. A new kind of item would stop their
+    /// restores and standbys.
     pub(crate) fn etcd_revision(revision: i64) -> Self {
         let mut feed = Feed::default();
         feed.retention_ms = revision.cast_unsigned();
@@ -152,11 +153,15 @@ impl Header {
 
     /// An etcd revision that is at least that of its moment. No revision is ahead of the clock.
     pub(crate) fn etcd_revision(&self) -> i64 {
-        let counted = |item: &SchemaItem| {
+        self.saved_etcd_revision().filter(|it| *it > 0).unwrap_or_else(|| revision::of(self.at))
+    }
+
+    /// None if the file's writer could not ask the shard of the etcd keys.
+    fn saved_etcd_revision(&self) -> Option<i64> {
+        self.schema.iter().find_map(|item| {
             let SchemaItem::Feed(KeyspaceId::ETCD_HISTORY, feed) = item else { return None };
             Some(feed.retention_ms.cast_signed())
-        };
-        self.schema.iter().find_map(counted).unwrap_or_else(|| revision::of(self.at))
+        })
     }
 
     /// Prepares a record for a restore.
@@ -295,6 +300,10 @@ pub(crate) struct Writer<W> {
     bytes: usize,
     /// False until the first entry.
     pub(crate) has_entries: bool,
+    /// The etcd keyspace, if its leased keys are known and omitted.
+    etcd: Option<KeyspaceId>,
+    /// True if the last key is one of the etcd API there.
+    is_etcd_key: bool,
 }
 
 impl<W: Write> Writer<W> {
@@ -327,6 +336,8 @@ impl<W: Write> Writer<W> {
             entries: Vec::new(),
             bytes: 0,
             has_entries: false,
+            etcd: header.saved_etcd_revision().and_then(|_| header.etcd()),
+            is_etcd_key: false,
         };
         writer.write_block(header)?;
         if version >= 2 {
@@ -338,6 +349,9 @@ impl<W: Write> Writer<W> {
     /// Adds an entry. The file is complete after [`Entry::End`].
     pub(crate) fn push(&mut self, entry: Entry) -> io::Result<()> {
         let is_last = matches!(entry, Entry::End(_));
+        if let Entry::Key(key, _) = &entry {
+            self.is_etcd_key = Some(key.keyspace) == self.etcd && key.bytes.starts_with(b"{e}");
+        }
         self.bytes += codec::encoded_bytes(&entry);
         self.entries.push(entry);
         self.has_entries = true;
@@ -350,7 +364,13 @@ impl<W: Write> Writer<W> {
     }
 
     /// Adds a record of the last key.
-    pub(crate) fn push_record(&mut self, record: Record) -> io::Result<()> {
+    pub(crate) fn push_record(&mut self, mut record: Record) -> io::Result<()> {
+        // The source ignores the lease in a header that another API has copied, but a restore would delete the key.
+        if let Item::String(stored) = &mut record.item
+            && self.is_etcd_key
+        {
+            *stored = revision::without_lease(mem::take(stored));
+        }
         let [_, cells @ ..] = record.cells();
         self.push(Entry::Item(cells))
     }

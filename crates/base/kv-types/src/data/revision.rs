@@ -111,13 +111,18 @@ pub fn as_new_key(stored: Bytes) -> Bytes {
 /// The string that was stored at `version`, as a restore writes it. Its source had no revision above `revision_max`.
 ///
 /// A key that was written once takes its create revision from its version, which is about to change, and queues depend
-/// on the order of those revisions. Backups omit leased keys, so a lease in the header is one that the source ignored.
+/// on the order of those revisions.
 pub fn as_restored(stored: Bytes, version: Timestamp, revision_max: i64) -> Bytes {
     with_header(stored, of(version), |header| Header {
         create_revision: header.create_revision.min(revision_max),
-        lease: 0,
         ..header
     })
+}
+
+/// A stored string whose header names no lease.
+pub fn without_lease(stored: Bytes) -> Bytes {
+    // With revision 0, a create revision of 0 stays.
+    with_header(stored, 0, |header| Header { lease: 0, ..header })
 }
 
 fn with_header(stored: Bytes, revision: i64, change: impl FnOnce(Header) -> Header) -> Bytes {

@@ -16,6 +16,9 @@ use crate::values::Datum;
 
 /// An allowance for an event and the version that it replaces, beside their keys and the value.
 const EVENT_BYTES: u64 = 2 * ROW_BYTES + 64;
+/// The highest create revision that a write through another API can raise the counter to. Any writer may do that, so it
+/// must harm no client, and some cannot handle more than 14 digits.
+const FOREIGN_REVISION_MAX: i64 = 1_000_000_000_000;
 
 impl<V: ReadView> Writer<'_, V> {
     pub(super) fn etcd_rows(&mut self, keyspace: KeyspaceId) -> Option<Rows<'_, V>> {
@@ -70,7 +73,8 @@ impl<V: ReadView> Rows<'_, V> {
         at: Timestamp,
     ) -> Result<(), V::Error> {
         if !self.pending.is_request {
-            self.pass_foreign_revisions(&writes, at);
+            self.state.has_clients &= self.state.key_count > 0;
+            self.pass_foreign_revisions(&writes);
         }
         let revision: i64 = self.state.next_revision(at);
         let mut number: u32 = 0;
@@ -87,6 +91,8 @@ impl<V: ReadView> Rows<'_, V> {
                 at,
             };
             let previous_lease: i64 = previous.map_or(0, |it| it.lease);
+            self.state.key_count += u64::from(string.is_some());
+            self.state.key_count -= u64::from(previous.is_some());
             self.state.has_clients |= self.pending.is_request;
             let mut entry = Entry::stored(key, revision, string);
             if !self.pending.is_request {
@@ -118,23 +124,19 @@ impl<V: ReadView> Rows<'_, V> {
         Ok(())
     }
 
-    /// The `kv restore` and `kv migrate` of release 0.4.0 copy keys with the create revisions of another server, and
-    /// rely on revisions that follow the clock. Counting on from the clock keeps them correct. Any writer could imitate
-    /// them, so a keyspace that has had clients waits for the compaction with which they end, which needs an
-    /// administrator.
-    fn pass_foreign_revisions(&mut self, writes: &[(Bytes, Option<Bytes>)], at: Timestamp) {
-        let (own, clock): (i64, i64) = (self.state.revision, revision::of(at));
-        let is_foreign = |string: &Bytes| {
+    /// The `kv restore` and `kv migrate` of release 0.4.0 copy keys with the create revisions of another server into an
+    /// empty keyspace. Revisions jump about a second after they end. A key that is created before that must not
+    /// overtake the copied ones at a lock.
+    fn pass_foreign_revisions(&mut self, writes: &[(Bytes, Option<Bytes>)]) {
+        if !self.state.is_counted || self.state.has_clients {
+            return;
+        }
+        for string in writes.iter().flat_map(|(_, string)| string) {
             let created: i64 =
                 Entry::stored(Bytes::new(), 0, Some(string.clone())).metadata.create_revision;
-            own < created && created < clock
-        };
-        if self.state.is_counted
-            && !self.state.has_clients
-            && writes.iter().flat_map(|(_, string)| string).any(is_foreign)
-        {
-            self.state.revision = clock - 1;
-            self.state.compact(clock - 1, at);
+            if created <= FOREIGN_REVISION_MAX {
+                self.state.revision = self.state.revision.max(created);
+            }
         }
     }
 
@@ -163,6 +165,7 @@ impl<V: ReadView> Rows<'_, V> {
         let entry = Entry::stored(key.bytes, revision::of(version), Some(string));
         let metadata: Metadata = entry.metadata;
         self.store(entry, 0, version)?;
+        self.state.key_count += 1;
         Ok(Some(metadata))
     }
 

@@ -48,7 +48,9 @@ pub(super) struct Etcd {
 struct State {
     phase: Phase,
     is_counted: bool,
-    /// True if the API has ever written a key.
+    /// The keys that have their rows and are not deleted.
+    key_count: u64,
+    /// True if the API has written a key since the keyspace was last found empty.
     has_clients: bool,
     /// The highest revision that was used.
     revision: i64,

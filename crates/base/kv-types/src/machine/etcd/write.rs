@@ -206,6 +206,7 @@ impl State {
         Self {
             phase: if has_keys { Phase::Filling(etcd::ALL.start) } else { Phase::Ready },
             is_counted: clock.is_none(),
+            key_count: 0,
             has_clients: false,
             revision: clock.unwrap_or(1),
             // As in etcd, where a new store can be compacted at revision 0.
