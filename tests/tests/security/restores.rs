@@ -106,6 +106,17 @@ fn a_restore_lets_nobody_in_whom_the_operator_did_not_expect() {
     let payroll = format!("kv restore {} --only payroll", production.path("own.kvb").display());
     fails(staging.script(&format!("{payroll} --user root")), "user 'dev' could read keys");
 
+    // Nor another person of the same name, or a reader of a later keyspace of the same name.
+    staging.as_root("kv user add guest --role reader --no-password");
+    production.as_root("kv role grant of-guest read payroll; kv backup later.kvb");
+    let payroll = payroll.replace("own.kvb", "later.kvb");
+    fails(staging.script(&format!("{payroll} --user root")), "user 'guest' could read keys");
+    staging.as_root("kv user remove guest");
+    production.as_root("kv keyspace drop payroll --purge; kv keyspace create payroll");
+    production.add_user("clerk", Some((Right::Read, "payroll", "")));
+    fails(production.script(&format!("{payroll} --user root")), "user 'clerk' could read keys");
+    production.as_root("kv put salary 200 --keyspace payroll");
+
     staging.as_root("kv user remove dev; kv role add job; kv role grant-backup job");
     staging.as_root("kv user add cron --role job --no-password; rm all.kvb; kv backup all.kvb");
     fails(production.script(&restore), "user 'cron' of the backup could read keyspace 'payroll'");

@@ -6,6 +6,7 @@
 use kv_router::{Answer, Call};
 use kv_task::{Handle, answer, catalog};
 use kv_types::access::{ALL_KEYSPACES, ANONYMOUS, Access, Grant, Login, Right, User};
+use kv_types::id::KeyspaceId;
 use kv_types::op::KeyRange;
 
 use crate::cluster::{Cluster, Sizes, if_known};
@@ -19,6 +20,15 @@ pub struct PermissionChanges {
     pub wider: Vec<String>,
     /// Permissions, credentials and limits that are not restored.
     pub other: Vec<String>,
+}
+
+/// Where restored keys come from, and who may read them there.
+struct Origin<'a> {
+    access: &'a Access,
+    /// The name of their keyspace.
+    name: &'a str,
+    /// Whether a user there is the same person as the one of that name in this cluster.
+    is_same_user: fn(&User, &User) -> bool,
 }
 
 impl PermissionChanges {
@@ -54,10 +64,26 @@ impl PermissionChanges {
             _ => Access::first(true),
         };
         let is_source = answer::map(store.call(Call::Map).await?).map.cluster == header.cluster;
-        let names = header.keyspaces.iter().filter_map(|old| {
-            plan.spaces.get(&old.id).map(|new| [old.name.as_str(), new.name.as_str()])
-        });
-        changes.compare_readers([&saved, &current], is_source, &Vec::from_iter(names));
+        let catalog = catalog::keyspaces(store).await?.catalog;
+        for old in &header.keyspaces {
+            let Some(new) = plan.spaces.get(&old.id) else { continue };
+            let live_name = match old.id {
+                KeyspaceId::DEFAULT => Some(old.name.as_str()),
+                id => catalog.get(id).map(|keyspace| keyspace.name.as_str()),
+            };
+            let origin = match live_name {
+                // Whoever can read the original now gains nothing.
+                Some(name) if is_source => {
+                    Origin { access: &current, name, is_same_user: |_, _| true }
+                }
+                // A full restore takes a user of the same name for the one of the backup, whom it would add otherwise.
+                _ if is_source || plan.users.is_some() => {
+                    Origin { access: &saved, name: &old.name, is_same_user: |_, _| true }
+                }
+                _ => Origin { access: &saved, name: &old.name, is_same_user: share_a_secret },
+            };
+            changes.compare_readers(&origin, &current, &new.name);
+        }
         if plan.users.is_some() {
             changes.compare_all(&saved, &current);
             let others = other_keyspaces_with_keys(store, plan).await?;
@@ -88,34 +114,22 @@ impl PermissionChanges {
         Ok(changes)
     }
 
-    /// Finds the users of the cluster who could read restored keys that they could not read before. `names` has the old
-    /// and the new name of each keyspace.
-    fn compare_readers(
-        &mut self,
-        [saved, current]: [&Access; 2],
-        is_source: bool,
-        names: &[[&str; 2]],
-    ) {
+    /// Finds the users who could read keys in the keyspace `target` that they cannot read at their origin.
+    fn compare_readers(&mut self, origin: &Origin<'_>, current: &Access, target: &str) {
         for (id, user) in &current.users {
-            let present = grants_of_user(current, &user.name);
             // An administrator can get any permission.
             if current.is_admin(Login { user: *id, credential: Login::NO_SECRET }) {
                 continue;
             }
-            let mut earlier = grants_of_user(saved, &user.name);
-            earlier.extend(saved.roles.get(ANONYMOUS).into_iter().flatten());
-            earlier.extend(present.iter().filter(|_| is_source));
-            let is_exposed = |[old, new]: &&[&str; 2]| {
-                let is_new = |grant: &&Grant| {
-                    grant.includes(Right::Read, new, &grant.prefix)
-                        && !earlier.iter().any(|it| it.includes(Right::Read, old, &grant.prefix))
-                };
-                present.iter().any(is_new)
-            };
-            if let Some([old, _]) = names.iter().find(is_exposed) {
+            let namesake = origin.access.named(&user.name).map(|(_, namesake)| namesake);
+            let same_user = namesake.filter(|namesake| (origin.is_same_user)(namesake, user));
+            let roles = same_user.into_iter().flat_map(|user| &user.roles).map(String::as_str);
+            let before = readable_prefixes(origin.access, roles.chain([ANONYMOUS]), origin.name);
+            let after = readable_prefixes(current, user.roles.iter().map(String::as_str), target);
+            if after.iter().any(|new| !before.iter().any(|old| new.starts_with(old))) {
                 self.wider.push(format!(
-                    "user '{}' could read keys of keyspace '{old}' here, but not in the backup",
-                    user.name
+                    "user '{}' could read keys of keyspace '{}' that they could not read before",
+                    user.name, origin.name
                 ));
             }
         }
@@ -229,9 +243,26 @@ impl PermissionChanges {
     }
 }
 
-fn grants_of_user<'a>(access: &'a Access, name: &str) -> Vec<&'a Grant> {
-    let roles = access.named(name).into_iter().flat_map(|(_, user)| &user.roles);
-    roles.filter_map(|role| access.roles.get(role)).flatten().collect()
+fn share_a_secret(one: &User, other: &User) -> bool {
+    let password = |user: &User| user.password.map(|(_, hash)| hash);
+    let is_shared = |digest| other.tokens.values().any(|(_, known)| known == digest);
+    (password(one).is_some() && password(one) == password(other))
+        || one.tokens.values().any(|(_, digest)| is_shared(digest))
+}
+
+fn readable_prefixes<'a>(
+    access: &'a Access,
+    roles: impl Iterator<Item = &'a str>,
+    keyspace: &str,
+) -> Vec<&'a [u8]> {
+    let mut prefixes: Vec<&[u8]> = Vec::new();
+    for role in roles {
+        let grants = access.roles.get(role).into_iter().flatten();
+        let readable = grants.filter(|grant| grant.includes(Right::Read, keyspace, &grant.prefix));
+        prefixes.extend(readable.map(|grant| &grant.prefix[..]));
+        prefixes.extend(access.is_backup_role(role).then_some(&[][..]));
+    }
+    prefixes
 }
 
 /// The names of the cluster's keyspaces that hold data and are not part of the restore.

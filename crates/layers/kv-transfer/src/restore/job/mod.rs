@@ -309,8 +309,15 @@ impl<'a, S: Handle> Job<'a, S> {
             PermissionChanges::of(&self.cluster.store, header, &plan).await?;
         if !wider.is_empty() && !self.request.allows_wider_access {
             let what = format!("the restore would widen access: {}", wider.join("; "));
-            let next = "Revoke these permissions first, restore single keyspaces with --only, \
-                        or accept this with --allow-wider-access.";
+            let next = match self.request.selection() {
+                Some(_) => {
+                    "Revoke these permissions first, or accept them with --allow-wider-access."
+                }
+                None => {
+                    "Revoke these permissions first, restore single keyspaces with --only, or accept this with \
+                     --allow-wider-access."
+                }
+            };
             return refuse(kv_text::notation::escaped(&what).to_string(), next);
         }
         Ok([wider, other].concat())
