@@ -155,6 +155,18 @@ fn a_full_node_leaves_scans_to_a_home_that_has_the_writes() {
     cluster.run(3 * WHILE);
     assert!(answers_scan(&mut cluster, first));
     assert!(has_it(&mut cluster, &key, first));
+
+    // Both homes are full, each lacks a write of the other, and one restarts.
+    lose(&mut cluster, |body| matches!(body, Body::Push(_)));
+    for node in [first, second] {
+        run(&mut cluster, &key, (node, 1), StringOp::Add(1)).unwrap();
+    }
+    cluster.stop(first);
+    cluster.start(first);
+    [first, second].into_iter().for_each(|node| fill(&mut cluster, node));
+    lose(&mut cluster, |_| false);
+    cluster.run(3 * WHILE);
+    assert!([first, second].map(|node| answers_scan(&mut cluster, node)).contains(&true));
 }
 
 #[test]

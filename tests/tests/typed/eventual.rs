@@ -119,3 +119,24 @@ fn a_leaving_node_hands_its_keys_over_and_a_dead_one_needs_force() {
     cluster.kv("cluster remove-node 3 --force").succeeds().says("its last writes to carts");
     assert_eq!(settle(3).nodes.values().map(|it| it.keys).sum::<u64>(), 4_000);
 }
+
+#[test]
+fn a_backup_avoids_a_replica_with_a_full_disk_and_warns_of_it() {
+    const KEY_COUNT: usize = 100;
+    let mut cluster = Cluster::start(3);
+    cluster.kv("keyspace create loose --eventual --write 2").succeeds();
+    cluster.kv("--keyspace loose put first 1").succeeds();
+    cluster.stop(0);
+    let usual = cluster.command(0);
+    let mut arguments: Vec<&std::ffi::OsStr> = usual.get_args().collect();
+    let option = arguments.iter().position(|it| *it == "--disk-reserve").unwrap();
+    // The largest reserve is 1 TiB, which is more than the data directory has.
+    arguments[option + 1] = "1048576".as_ref();
+    let mut command = kv_tests::build::kv_node();
+    command.args(arguments);
+    cluster.start_with(0, command);
+    wait::until("n1 responds", || cluster.client().status(&cluster.address(0)).ok());
+    let puts: String = (1..KEY_COUNT).map(|number| format!("put {number} v\n")).collect();
+    cluster.kv("--keyspace loose").input(&puts).succeeds();
+    cluster.kv("backup all.kvb").succeeds().says("may lack recent writes").says("100 keys");
+}

@@ -12,9 +12,7 @@
 //! right however long ago the last backup was, and whatever the cluster has forgotten since.
 //!
 //! A cluster can [schedule] its own backups, and add [continuous] restore points between them. All kinds of
-//! restores are a [job].
-//!
-//! The files of Redis are read and written by [`rdb`], and their values stored whole by a [`Load`].
+//! restores are a [job]. Redis's files are read and written by [`rdb`], and their values stored by a [`Load`].
 //!
 //! **What this leaves out:** encryption, and versions: restored keys get new ones.
 
@@ -26,6 +24,7 @@ mod continuous;
 mod etcd;
 mod file;
 pub mod groups;
+mod handoff;
 mod kinds;
 mod leased;
 mod load;
@@ -54,6 +53,7 @@ pub use continuous::{
 };
 pub use etcd::leased_etcd_keys;
 pub use file::{EXTENSION, Files, Flaw, Header, Space, Storage, Upload};
+pub use handoff::await_handoff;
 pub use kinds::Kinds;
 pub use leased::leased_keys;
 pub use load::{Fence, Load, operations, patiently};

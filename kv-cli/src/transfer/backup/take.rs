@@ -132,6 +132,9 @@ fn take_into(
         );
         crate::output::warn(session, &text);
     }
+    for warning in session.client.wait(kv_transfer::await_handoff(&cluster.store))? {
+        crate::output::warn(session, &warning);
+    }
     let (mut backup, unheld) = session.client.wait(Backup::begin_at(&cluster, id, at))?;
     if let Some(error) = unheld {
         session.remark(&format!(

@@ -167,7 +167,8 @@ impl Eventual {
         self.fillers(core).any(|node| {
             let peer = &self.peers[&node];
             // If all homes are full, each lacks cells of the others. Scans must work then, to find keys to delete.
-            !peer.has_filled_me || (homes.contains(&node) && peer.has_filled)
+            let awaits_first_pass = !peer.has_filled_me && !core.disk.is_scarce;
+            awaits_first_pass || (homes.contains(&node) && peer.has_filled)
         })
     }
 
