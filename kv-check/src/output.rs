@@ -49,26 +49,30 @@ pub(crate) fn clash(arguments: &Arguments, merged: Option<&Merged>) -> Option<St
         Some(format!("{}: the {one} would overwrite the {other}", path.display()))
     });
     clash.or_else(|| {
-        let path = page.into_iter().chain(witness).find(|path| seems_to_be_a_history(path, histories))?;
+        let path = page.into_iter().chain(witness).find(|path| seems_to_be_an_input(path, histories))?;
         Some(format!(
-            "{}: the output would overwrite what seems to be another history; name another file, or delete this one",
+            "{}: the output would overwrite what seems to be another history, or a model; name another \
+             file, or delete this one",
             path.display()
         ))
     })
 }
 
-/// In `--report *.jsonl`, the shell makes the first history the name of the output.
-fn seems_to_be_a_history(path: &Path, histories: &[PathBuf]) -> bool {
+/// In `--report *.jsonl`, the shell makes the first history the name of the output. A pipe or a model command can also
+/// read a file that the arguments do not name.
+fn seems_to_be_an_input(path: &Path, histories: &[PathBuf]) -> bool {
     const HEAD_BYTES_MAX: u64 = 64 * 1024;
-    let has_their_extension =
-        histories.iter().any(|history| history.extension() == path.extension());
-    // As in `- --report h.jsonl < h.jsonl`.
-    let is_input = histories.iter().any(|history| history.as_os_str() == "-")
+    const EXTENSIONS: [&str; 10] =
+        ["jsonl", "json", "csv", "tsv", "edn", "py", "js", "mjs", "rb", "sh"];
+    let has_input_extension = histories.iter().any(|it| it.extension() == path.extension())
+        || EXTENSIONS.iter().any(|known| path.extension().is_some_and(|own| own == *known));
+    // As in `- --report h < h`.
+    let is_standard_input = histories.iter().any(|history| history.as_os_str() == "-")
         && is_same_file(path, Path::new("/dev/stdin"));
-    if is_input {
+    if is_standard_input {
         return true;
     }
-    if !has_their_extension || !path.is_file() {
+    if !has_input_extension || !path.is_file() {
         return false;
     }
     let mut head: Vec<u8> = Vec::new();

@@ -180,6 +180,7 @@ fn no_file_is_written_over_the_history_or_over_another_one() {
     for option in ["--witness", "--report"] {
         expect(&[option, &other, &history], "", 2, "seems to be another history");
     }
+    expect(&["--report", &other, "-"], GOOD, 2, "seems to be another history");
     assert_eq!(std::fs::read_to_string(&other).unwrap(), bad());
     for _ in 0..2 {
         expect(&["--witness", &name("order.jsonl"), &history], "", 0, "holds");

@@ -221,7 +221,7 @@ const CSV_HEADER: &str = "client,start,end,key,op,input,output,error\n";
 
 #[test]
 fn no_spelling_of_none_hides_an_operation() {
-    for none in ["0.0", "NA", "None", "NULL", "nan", "<nil>", "[]"] {
+    for none in ["0.0", "NA", "None", "NULL", "nan", "<nil>", "[]", "OK"] {
         expect(&["-"], &format!("{CSV_HEADER}a,1,2,x,get,,9,{none}\n"), 1, "VIOLATED");
     }
     expect(&["-"], &format!("{CSV_HEADER}a,1,2,x,get,,9,{{}}\n"), 2, "a status");
@@ -282,5 +282,18 @@ fn typed_values_accept_the_replies_of_redis() {
         };
         expect(&["-", "--model", "values"], &history(right), 0, "holds");
         expect(&["-", "--model", "values"], &history(wrong), 1, "VIOLATED");
+    }
+}
+
+#[test]
+fn writes_that_only_floating_point_makes_equal_are_rejected() {
+    for [old, new] in
+        [["3.1", "3.10"], ["1798000000.123456789", "1798000000.123456799"], ["0e12", "0e99"]]
+    {
+        let stale = format!("a,1,2,x,put,{old},,\na,3,4,x,put,{new},,\nb,5,6,x,get,,{old},\n");
+        expect(&["-"], &format!("{CSV_HEADER}{stale}"), 2, "equal in floating point");
+        let put =
+            |input: &str| format!(r#"{{"client":0,"start":1,"end":2,"op":"put","input":{input}}}"#);
+        expect(&["-"], &[put(old), put(new)].join("\n"), 2, "equal in floating point");
     }
 }

@@ -427,9 +427,17 @@ fn refuse_overwriting(scenario: &Path, outputs: &[(&str, &Path)]) -> Result<(), 
 
 /// In `--junit *.toml`, the shell makes the first scenario the name of the output.
 fn refuse_scenario_file(flag: &str, file: &Path) -> Result<(), CliError> {
-    let is_toml = |path: &Path| path.extension().is_some_and(|extension| extension == "toml");
-    if file.is_file() && (is_toml(file) || file.canonicalize().is_ok_and(|target| is_toml(&target)))
-    {
+    const SCENARIO_BYTES_MAX: u64 = 1 << 20;
+    let Some(metadata) = file.metadata().ok().filter(std::fs::Metadata::is_file) else {
+        return Ok(());
+    };
+    // No output is valid TOML, and an included file may have any name.
+    let has_settings = || {
+        let text: String = std::fs::read_to_string(file).unwrap_or_default();
+        text.parse::<toml::Table>().is_ok_and(|table| !table.is_empty())
+    };
+    let has_extension = file.extension().is_some_and(|extension| extension == "toml");
+    if has_extension || (metadata.len() <= SCENARIO_BYTES_MAX && has_settings()) {
         return Err(CliError::Usage(format!(
             "{flag} would overwrite the scenario {}; name another file",
             file.display()
@@ -458,8 +466,11 @@ fn undrawn_faults(loaded: &Loaded) -> Vec<String> {
     };
     let file: toml::Table = loaded.text.parse().unwrap_or_default();
     let tables = file.get("faults").and_then(toml::Value::as_table).into_iter().flatten();
-    let random = tables.filter(|(_, table)| {
-        ["interval_seconds", "rate"].iter().any(|key| table.get(key).is_some())
+    let steps = file.get("timeline").and_then(toml::Value::as_array).into_iter().flatten();
+    let in_timeline: Vec<&str> = steps.filter_map(|step| step.get("fault")?.as_str()).collect();
+    // Without an interval, a table may only give the steps of the timeline their defaults.
+    let random = tables.filter(|(name, table)| {
+        table.get("interval_seconds").is_some() || !in_timeline.contains(&name.as_str())
     });
     let is_scripted =
         |name: &String| script.faults.iter().any(|fault| fault.kind.to_string() == *name);

@@ -250,6 +250,9 @@ fn an_output_never_overwrites_the_scenario_or_another_output() {
         assert_eq!(typed.exit, Exit::Usage, "{}", typed.out);
         assert!(typed.err.contains("would overwrite"), "{}", typed.err);
     }
+    let included: String = directory.path().join("base.scenario").display().to_string();
+    std::fs::write(&included, &text).unwrap();
+    assert_eq!(kv_sim(&["--seed", "1", &scenario, "--trace", &included]).exit, Exit::Usage);
     // As in `--report *.toml`.
     let other: String = path("happy.toml");
     for start in [&["--seed", "1", "--report"][..], &["sweep", "--seeds", "0..1", "--junit"]] {

@@ -46,6 +46,7 @@ fn words(event: &EdnEvent<'_>) -> Result<Vec<Word>, ParseError> {
     };
     match &event.value {
         Edn::Nil => Ok(Vec::new()),
+        Edn::Sequence(parts) if matches!(parts[..], [Edn::Nil]) => Ok(Vec::new()),
         Edn::Sequence(parts) => parts.iter().map(word).collect(),
         single => Ok(vec![word(single)?]),
     }

@@ -164,24 +164,11 @@ impl Values {
 /// An operation with an error is excused from the check, so no way of writing "none" may pass for one. In C and in many
 /// protocols, error code 0 means success.
 fn means_no_error(text: &str) -> bool {
-    const SPELLINGS: [&str; 14] = [
-        "",
-        "false",
-        "null",
-        "nil",
-        "<nil>",
-        "none",
-        "undefined",
-        "na",
-        "n/a",
-        "<na>",
-        "nan",
-        "\\n",
-        "[]",
-        "-",
-    ];
+    const SPELLINGS: &str = "false f no ok success null (null) nil <nil> none undefined \
+                             na n/a #n/a <na> nan nat \\N [] -";
     let text = text.trim();
-    SPELLINGS.iter().any(|spelling| text.eq_ignore_ascii_case(spelling)) || text.parse() == Ok(0.0)
+    let is_listed = SPELLINGS.split(' ').any(|spelling| text.eq_ignore_ascii_case(spelling));
+    text.is_empty() || is_listed || text.parse() == Ok(0.0)
 }
 
 impl Row {

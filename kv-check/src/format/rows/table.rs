@@ -1,5 +1,6 @@
 //! Splitting JSON and CSV files into records of named cells.
 
+use std::collections::BTreeMap;
 use std::fmt;
 
 use serde::de::{Deserialize, Deserializer, MapAccess, Visitor};
@@ -10,6 +11,7 @@ use super::value;
 use crate::format::edn_events::keys_of_json;
 use crate::format::events::at_line;
 use crate::parse::ParseError;
+use crate::report::shortened;
 
 /// The names and canonical JSON texts of a record's fields. An empty CSV cell is `null`.
 pub(super) type Cells<'n> = Vec<(&'n str, String)>;
@@ -49,9 +51,35 @@ pub(super) fn read(text: &str, sink: &mut Sink<'_>) {
     }
 }
 
+/// The numbers among the inputs that have several spellings, by their canonical text. If two writes differ only in
+/// their spelling or beyond floating point, a stale read of the first one would pass for a read of the second.
+#[derive(Default)]
+struct Spellings(BTreeMap<String, String>);
+
+impl Spellings {
+    fn check(&mut self, name: &str, written: &str, canonical: &str) -> Result<(), String> {
+        let is_number = canonical.starts_with(|first: char| first == '-' || first.is_ascii_digit());
+        if !is_number || !written.contains(['.', 'e', 'E']) || Field::of(name) != Some(Field::Input)
+        {
+            return Ok(());
+        }
+        let first = self.0.entry(canonical.to_owned()).or_insert_with(|| written.to_owned());
+        if first == written {
+            return Ok(());
+        }
+        Err(format!(
+            "expected inputs that differ as numbers, but {} and {} are equal in floating point; write them as JSON \
+             strings",
+            shortened(first),
+            shortened(written)
+        ))
+    }
+}
+
 /// Reads objects, or arrays of them, with any line breaks.
 fn read_json(text: &str, sink: &mut Sink<'_>) {
     let (mut line, mut offset) = (1, 0);
+    let mut spellings = Spellings::default();
     for json in serde_json::Deserializer::from_str(text).into_iter::<&RawValue>() {
         let json = match json {
             Ok(json) => json,
@@ -71,7 +99,9 @@ fn read_json(text: &str, sink: &mut Sink<'_>) {
                 let text = if is_time { Ok(json.get().to_owned()) } else { value::canonical(json) };
                 let invalid =
                     |why| at_line(line, format!("expected a JSON value in {name:?}: {why}"));
-                Ok((name.as_str(), text.map_err(invalid)?))
+                let text = text.map_err(invalid)?;
+                spellings.check(name, json.get(), &text).map_err(|what| at_line(line, what))?;
+                Ok((name.as_str(), text))
             });
             sink(cells.collect::<Result<_, _>>().map(|cells| (line, cells)));
         }
@@ -143,6 +173,7 @@ fn read_csv(text: &str, sink: &mut Sink<'_>) {
     let mut builder = csv::ReaderBuilder::new();
     builder.delimiter(delimiter_of(header_of(text))).has_headers(false).flexible(true);
     let mut header: Option<csv::StringRecord> = None;
+    let mut spellings = Spellings::default();
     let has_appends = has_appends(&builder, text);
     let (mut line, mut offset) = (1, 0);
     for record in builder.from_reader(text.as_bytes()).into_records() {
@@ -195,6 +226,9 @@ fn read_csv(text: &str, sink: &mut Sink<'_>) {
             )));
             continue;
         }
-        sink(Ok((line, cells)));
+        let mut pairs = cells.iter().zip(&record);
+        let checked =
+            pairs.try_for_each(|((name, json), cell)| spellings.check(name, cell.trim(), json));
+        sink(checked.map(|()| (line, cells)).map_err(|what| at_line(line, what)));
     }
 }
