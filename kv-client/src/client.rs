@@ -315,18 +315,23 @@ impl Client {
         }
         let (time_limit, context) = (self.deadline, Arc::clone(&self.context));
         let patience = self.patience.clone();
-        // The caller no longer rolls such a transaction back, but may be cancelled while the queue is full.
-        let rollback = match &call {
+        // A transaction must not commit an effect that its caller never saw. After a commit or rollback has begun, the
+        // caller no longer rolls back, but may be cancelled while the queue is full.
+        let (mut until_sent, mut until_answered) = (None, None);
+        match &call {
             Call::Txn { txn, op: TxnOp::Commit | TxnOp::Rollback } => {
-                Some(self.roll_back_if_cancelled(*txn))
+                until_sent = Some(self.roll_back_if_cancelled(*txn));
             }
-            _ => None,
-        };
+            Call::Txn { txn, .. } => until_answered = Some(self.roll_back_if_cancelled(*txn)),
+            _ => {}
+        }
         let request = |reply| {
-            rollback.into_iter().for_each(RollbackOnDrop::disarm);
+            until_sent.into_iter().for_each(RollbackOnDrop::disarm);
             Request::Call { call, time_limit, context, patience, reply }
         };
-        self.ask(request).await?
+        let reply = self.ask(request).await;
+        until_answered.into_iter().for_each(RollbackOnDrop::disarm);
+        reply?
     }
 
     /// Sends a request to the task, and returns its reply.
@@ -341,7 +346,7 @@ impl Client {
     }
 }
 
-/// Rolls a transaction back if a future is dropped halfway through a step that consists of several calls.
+/// Rolls a transaction back if the future of one of its operations is dropped.
 pub(crate) struct RollbackOnDrop<'a> {
     client: &'a Client,
     handle: TxnHandle,

@@ -27,8 +27,8 @@ use crate::leases::Attached;
 /// transaction's own reads see them. An error ends the transaction, except that of a [typed operation](crate::values)
 /// or a [JSON conversion](crate::json) that does not fit its value.
 ///
-/// A transaction is rolled back if you drop it, or if it lasts longer than a minute. If you drop the future of an
-/// operation, the next operation ends the transaction, because the effect of the interrupted one is unknown.
+/// A transaction is rolled back if you drop it, or if it lasts longer than a minute. It is also rolled back if you
+/// drop the future of an unfinished operation, whose effect is unknown; all later operations then fail.
 #[derive(Debug)]
 pub struct Transaction {
     pub(crate) client: Client,
@@ -179,7 +179,8 @@ impl Transaction {
 
     /// Applies all writes atomically. Returns their version, or `None` if there were no writes.
     ///
-    /// If you drop the future, the commit continues in the background.
+    /// If you drop the future, the commit continues in the background if it was already sent, and is otherwise rolled
+    /// back.
     ///
     /// # Errors
     /// Nothing was changed unless [`ClientError::is_outcome_unknown`]; in that case, call [`Client::outcome`].

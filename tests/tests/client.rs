@@ -271,6 +271,19 @@ async fn cancel_after<T>(count: usize, future: impl Future<Output = T>) -> bool 
 }
 
 #[tokio::test]
+async fn a_cancelled_operation_is_never_committed() {
+    let cluster = thread::spawn(|| Cluster::start(1)).join().unwrap();
+    let client = Client::connect(vec![cluster.endpoints()]).unwrap();
+    client.list("jobs").push_back(["job"]).await.unwrap();
+    let mut txn = client.begin().await.unwrap();
+    assert!(cancel_after(0, txn.list("jobs").pop_front()).await);
+    // The reply arrives meanwhile, so the client has nothing in flight.
+    tokio::time::sleep(Duration::from_millis(300)).await;
+    txn.commit().await.unwrap_err();
+    assert_eq!(client.list("jobs").len().await.unwrap(), 1);
+}
+
+#[tokio::test]
 async fn a_cancelled_fence_neither_keeps_its_locks_nor_lets_the_transaction_commit() {
     let cluster = thread::spawn(|| Cluster::start(1)).join().unwrap();
     let client = Client::connect(vec![cluster.endpoints()]).unwrap();
