@@ -288,7 +288,7 @@ fn typed_values_accept_the_replies_of_redis() {
 #[test]
 fn writes_that_only_floating_point_makes_equal_are_rejected() {
     for [old, new] in
-        [["3.1", "3.10"], ["1798000000.123456789", "1798000000.123456799"], ["0e12", "0e99"]]
+        [["3.1", "3.10"], ["1798000000.123456789", "1798000000.123456799"], ["[0e12]", "[0e99]"]]
     {
         let stale = format!("a,1,2,x,put,{old},,\na,3,4,x,put,{new},,\nb,5,6,x,get,,{old},\n");
         expect(&["-"], &format!("{CSV_HEADER}{stale}"), 2, "equal in floating point");

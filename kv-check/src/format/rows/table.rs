@@ -58,12 +58,39 @@ struct Spellings(BTreeMap<String, String>);
 
 impl Spellings {
     fn check(&mut self, name: &str, written: &str, canonical: &str) -> Result<(), String> {
-        let is_number = canonical.starts_with(|first: char| first == '-' || first.is_ascii_digit());
-        if !is_number || !written.contains(['.', 'e', 'E']) || Field::of(name) != Some(Field::Input)
+        if Field::of(name) != Some(Field::Input)
+            || canonical.starts_with('"')
+            || !written.contains(['.', 'e', 'E'])
         {
             return Ok(());
         }
-        let first = self.0.entry(canonical.to_owned()).or_insert_with(|| written.to_owned());
+        // The first half of a pair may be the value that a cas expects, as its client has read it.
+        match serde_json::from_str::<[&RawValue; 2]>(written) {
+            Ok([_, new]) => self.check_numbers(new.get()),
+            Err(_) => self.check_numbers(written),
+        }
+    }
+
+    /// `json` has a canonical text, which limits its depth.
+    fn check_numbers(&mut self, json: &str) -> Result<(), String> {
+        if !json.contains(['.', 'e', 'E']) {
+            return Ok(());
+        }
+        let parts: Vec<&RawValue> = match json.as_bytes()[0] {
+            b'[' => serde_json::from_str(json).unwrap_or_default(),
+            b'{' => {
+                let fields: BTreeMap<String, &RawValue> =
+                    serde_json::from_str(json).unwrap_or_default();
+                fields.into_values().collect()
+            }
+            b'-' | b'0'..=b'9' => return self.check_number(json),
+            _ => Vec::new(),
+        };
+        parts.into_iter().try_for_each(|part| self.check_numbers(part.get()))
+    }
+
+    fn check_number(&mut self, written: &str) -> Result<(), String> {
+        let first = self.0.entry(value::of_cell(written)).or_insert_with(|| written.to_owned());
         if first == written {
             return Ok(());
         }
