@@ -40,19 +40,26 @@ impl Transaction {
         let mut pages = self.scan(range.clone());
         while pages.next_page().await?.is_some() {}
         // Under the lock, a snapshot differs from what this transaction sees only by its own writes and by expiry.
-        let mut listing = self.client.begin_read_only().await?.keys(range.clone());
         let mut keys: BTreeSet<Bytes> = BTreeSet::new();
         let mut unsure = self.updated.lock().unwrap_or_else(PoisonError::into_inner).clone();
         unsure.extend(self.written.iter().cloned());
         unsure.retain(|bytes| range.contains(&Key { bytes: bytes.clone(), ..range.start }));
-        while let Some(page) = listing.next_page().await? {
-            for info in page {
-                if info.expires_at.is_some() || info.has_expiring_fields {
-                    unsure.insert(info.key.clone());
+        let rollback = self.client.roll_back_if_cancelled(self.handle);
+        let listed = async {
+            let mut listing = self.client.begin_read_only().await?.keys(range.clone());
+            while let Some(page) = listing.next_page().await? {
+                for info in page {
+                    if info.expires_at.is_some() || info.has_expiring_fields {
+                        unsure.insert(info.key.clone());
+                    }
+                    keys.insert(info.key);
                 }
-                keys.insert(info.key);
             }
-        }
+            Ok::<(), ClientError>(())
+        };
+        let listed = listed.await;
+        rollback.disarm();
+        listed?;
         for key in unsure {
             match self.describe(key.clone(), false).await? {
                 Some(_) => keys.insert(key),

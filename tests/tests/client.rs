@@ -281,6 +281,14 @@ async fn a_cancelled_operation_is_never_committed() {
     tokio::time::sleep(Duration::from_millis(300)).await;
     txn.commit().await.unwrap_err();
     assert_eq!(client.list("jobs").len().await.unwrap(), 1);
+    // A listing also makes calls outside the transaction.
+    for count in 0.. {
+        let mut txn = client.begin().await.unwrap();
+        if !cancel_after(count, txn.keys(..)).await {
+            break;
+        }
+        txn.commit().await.unwrap_err();
+    }
 }
 
 #[tokio::test]
