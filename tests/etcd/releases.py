@@ -104,6 +104,11 @@ def restores(_: None) -> None:
                 target.client().call("DeleteRange", **EVERYTHING)
             target.kv(f"restore {file}", programs=restorer)
             equal(check_successor(target, saved, seen) < LUA_MAX, RELEASED not in (saver, restorer))
+        if not source_programs:
+            # The backup of 0.4.0 has the lock, whose lease still lives here.
+            client.call("DeleteRange", key=b"lock")
+            source.kv(f"restore {source.hosts[0]}-0.kvb --only etcd --resume --overwrite")
+            until("the keys without the lock", lambda: content(source.client()) == saved)
         kill(source.nodes[0])
 
 

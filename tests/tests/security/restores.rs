@@ -115,6 +115,8 @@ fn a_restore_lets_nobody_in_whom_the_operator_did_not_expect() {
     production.as_root("kv keyspace drop payroll --purge; kv keyspace create payroll");
     production.add_user("clerk", Some((Right::Read, "payroll", "")));
     fails(production.script(&format!("{payroll} --user root")), "user 'clerk' could read keys");
+    production.as_root("kv user remove guest; kv user add guest --role reader --no-password");
+    fails(production.script(&format!("{payroll} --user root")), "user 'guest' could read keys");
     production.as_root("kv put salary 200 --keyspace payroll");
 
     staging.as_root("kv user remove dev; kv role add job; kv role grant-backup job");

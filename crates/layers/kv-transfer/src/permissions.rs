@@ -27,8 +27,16 @@ struct Origin<'a> {
     access: &'a Access,
     /// The name of their keyspace.
     name: &'a str,
-    /// Whether a user there is the same person as the one of that name in this cluster.
-    is_same_user: fn(&User, &User) -> bool,
+    identity: Identity,
+}
+
+/// What shows that a user at the origin is the same person as the one of that name in this cluster.
+enum Identity {
+    /// Within a cluster, a user who is removed and added again gets another id.
+    Id,
+    /// A full restore would otherwise add that user.
+    Name,
+    Secret,
 }
 
 impl PermissionChanges {
@@ -71,17 +79,17 @@ impl PermissionChanges {
                 KeyspaceId::DEFAULT => Some(old.name.as_str()),
                 id => catalog.get(id).map(|keyspace| keyspace.name.as_str()),
             };
-            let origin = match live_name {
+            let (access, name): (&Access, &str) = match live_name.filter(|_| is_source) {
                 // Whoever can read the original now gains nothing.
-                Some(name) if is_source => {
-                    Origin { access: &current, name, is_same_user: |_, _| true }
-                }
-                // A full restore takes a user of the same name for the one of the backup, whom it would add otherwise.
-                _ if is_source || plan.users.is_some() => {
-                    Origin { access: &saved, name: &old.name, is_same_user: |_, _| true }
-                }
-                _ => Origin { access: &saved, name: &old.name, is_same_user: share_a_secret },
+                Some(name) => (&current, name),
+                None => (&saved, &old.name),
             };
+            let identity = match (is_source, &plan.users) {
+                (true, _) => Identity::Id,
+                (false, Some(_)) => Identity::Name,
+                (false, None) => Identity::Secret,
+            };
+            let origin = Origin { access, name, identity };
             changes.compare_readers(&origin, &current, &new.name);
         }
         if plan.users.is_some() {
@@ -121,9 +129,13 @@ impl PermissionChanges {
             if current.is_admin(Login { user: *id, credential: Login::NO_SECRET }) {
                 continue;
             }
-            let namesake = origin.access.named(&user.name).map(|(_, namesake)| namesake);
-            let same_user = namesake.filter(|namesake| (origin.is_same_user)(namesake, user));
-            let roles = same_user.into_iter().flat_map(|user| &user.roles).map(String::as_str);
+            let same_user =
+                origin.access.named(&user.name).filter(|(other_id, other)| match origin.identity {
+                    Identity::Id => other_id == id,
+                    Identity::Name => true,
+                    Identity::Secret => share_a_secret(other, user),
+                });
+            let roles = same_user.into_iter().flat_map(|(_, user)| &user.roles).map(String::as_str);
             let before = readable_prefixes(origin.access, roles.chain([ANONYMOUS]), origin.name);
             let after = readable_prefixes(current, user.roles.iter().map(String::as_str), target);
             if after.iter().any(|new| !before.iter().any(|old| new.starts_with(old))) {

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use kv_sql::keyspaces::defined_by;
 use kv_task::{Handle, catalog};
+use kv_types::etcd::Entry;
 use kv_types::id::{KeyspaceId, Timestamp};
 use kv_types::lease;
 use kv_types::op::{Key, KeyRange};
@@ -15,6 +16,7 @@ use crate::clocks::time_ahead_of_cluster;
 use crate::cluster::Cluster;
 use crate::leased::is_local_state;
 use crate::load::{Fence, Load};
+use crate::record::{Item, Record};
 use crate::store::{ImportOptions, Round};
 use crate::{Error, moment};
 
@@ -36,6 +38,8 @@ pub(super) struct Loader<'a, S> {
     /// Set if the keyspaces may have keys of clients: the time by which keys have expired. Those do not replace live
     /// ones.
     pub(super) overwrites_at_ms: Option<u64>,
+    /// The etcd keyspace of the file.
+    pub(super) etcd: Option<KeyspaceId>,
     /// The time by which records have expired, if the cluster would not notice that itself.
     now_ms: Option<u64>,
 }
@@ -58,6 +62,7 @@ impl<'a, S: Handle> Loader<'a, S> {
             merges: false,
             round: None,
             overwrites_at_ms: None,
+            etcd: None,
             now_ms,
         })
     }
@@ -79,6 +84,12 @@ impl<'a, S: Handle> Loader<'a, S> {
             }
             Step::Record { record, .. }
                 if self.overwrites_at_ms.is_some_and(|now| record.has_key_expired(now)) => {}
+            // Only backups of 0.4.0 have leased etcd keys. Elsewhere their lease is unknown, so they are deleted again;
+            // here it may still live, and the shard would keep them without it.
+            Step::Record { record, keyspace: source, .. }
+                if self.overwrites_at_ms.is_some()
+                    && Some(source) == self.etcd
+                    && has_etcd_lease(&record) => {}
             Step::Record { record, is_first, .. } if keyspace.is_eventual() || self.merges => {
                 if self
                     .round
@@ -155,4 +166,10 @@ impl<'a, S: Handle> Loader<'a, S> {
         }
         Ok(())
     }
+}
+
+fn has_etcd_lease(record: &Record) -> bool {
+    let Item::String(stored) = &record.item else { return false };
+    record.key.starts_with(b"{e}")
+        && Entry::stored(Bytes::new(), 0, Some(stored.clone())).metadata.lease != 0
 }

@@ -506,6 +506,7 @@ impl<'a, S: Handle> Replay<'a, S> {
         if self.overwrites {
             let options = ImportOptions::now(&cluster.store, KeyspaceId::DEFAULT).await?;
             loader.overwrites_at_ms = Some(options.now_ms);
+            loader.etcd = header.etcd();
         }
         Ok(loader)
     }
