@@ -27,6 +27,16 @@ pub(crate) fn export(
     out: &mut dyn Write,
 ) -> Result<ExitCode, Failure> {
     let (path, snapshot) = (notation::path(&args.file), session.snapshot(args.scan.at)?);
+    if session.client.is_eventual() {
+        // The check needs a majority, which the export must not wait for.
+        let client = session.client.with_deadline(std::time::Duration::from_secs(1));
+        let warnings =
+            client.wait(kv_transfer::await_handoff(client.store(), Some(client.keyspace_id())));
+        warnings
+            .unwrap_or_default()
+            .iter()
+            .for_each(|warning| crate::output::warn(session, warning));
+    }
     if args.file.as_os_str() == "-" {
         return write_all((session, &snapshot), args, out, || {}).map(|_| ExitCode::Done);
     }

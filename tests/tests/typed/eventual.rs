@@ -138,5 +138,10 @@ fn a_backup_avoids_a_replica_with_a_full_disk_and_warns_of_it() {
     wait::until("n1 responds", || cluster.client().status(&cluster.address(0)).ok());
     let puts: String = (1..KEY_COUNT).map(|number| format!("put {number} v\n")).collect();
     cluster.kv("--keyspace loose").input(&puts).succeeds();
-    cluster.kv("backup all.kvb").succeeds().says("may lack recent writes").says("100 keys");
+    std::thread::scope(|scope| {
+        for command in ["backup all.kvb", "--keyspace loose export all.jsonl"] {
+            let run = cluster.kv(command);
+            scope.spawn(|| run.succeeds().says("may lack recent writes").says("100 keys"));
+        }
+    });
 }

@@ -1,4 +1,5 @@
-//! A backup reads an eventual keyspace from one replica per shard, so it first waits for those that have missed writes.
+//! Backups and exports read one replica of each shard of an eventual keyspace, so they first wait for those that have
+//! missed writes.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -16,16 +17,20 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 const ANSWER_TIME_MAX: Duration = Duration::from_secs(1);
 
 /// Waits until the nodes that respond have received the writes that others hold for them (hinted handoff). Returns a
-/// warning for each keyspace in which that did not happen in time.
-pub async fn await_handoff<S: Handle>(store: &S) -> Result<Vec<String>, S::Error> {
+/// warning for each keyspace in which that did not happen in time. `only` restricts it to one keyspace.
+pub async fn await_handoff<S: Handle>(
+    store: &S,
+    only: Option<KeyspaceId>,
+) -> Result<Vec<String>, S::Error> {
     let deadline = store.now() + WAIT_MAX;
     let mut warnings: Vec<String> = Vec::new();
-    for keyspace in catalog::keyspaces(store).await?.catalog.eventual() {
+    let catalog = catalog::keyspaces(store).await?.catalog;
+    for keyspace in catalog.eventual().filter(|keyspace| only.is_none_or(|id| id == keyspace.id)) {
         let members: Vec<Member> = answer::map(store.call(Call::Map).await?).map.members;
         while let Some(node) = lagging_node(store, &members, keyspace.id).await {
             if store.now() >= deadline {
                 warnings.push(format!(
-                    "the backup may lack recent writes to keyspace '{}', because {node} has not received them; check \
+                    "the file may lack recent writes to keyspace '{}', because {node} has not received them; check \
                      its disk space and 'kv keyspace status'",
                     keyspace.name
                 ));

@@ -132,7 +132,7 @@ fn take_into(
         );
         crate::output::warn(session, &text);
     }
-    for warning in session.client.wait(kv_transfer::await_handoff(&cluster.store))? {
+    for warning in session.client.wait(kv_transfer::await_handoff(&cluster.store, None))? {
         crate::output::warn(session, &warning);
     }
     let (mut backup, unheld) = session.client.wait(Backup::begin_at(&cluster, id, at))?;

@@ -120,7 +120,10 @@ impl<S: Handle> Scheduler<S> {
             }
             enable_feeds(store).await?;
         }
-        crate::await_handoff(store).await?.iter().for_each(|warning| (self.log)(Err(warning)));
+        crate::await_handoff(store, None)
+            .await?
+            .iter()
+            .for_each(|warning| (self.log)(Err(warning)));
         self.take_full(id, record).await?;
         audit.base_due_at = store.now() + AUDIT_INTERVAL.max(self.schedule.every / 24);
         Ok(TICK)
