@@ -263,8 +263,13 @@ fn a_lost_disk_replaces_the_member_that_last_ran_at_its_address() {
     (1..3).for_each(|at| start(&mut cluster, at));
     let client = cluster.client();
     let members = || client.map().map(|view| view.map.members).unwrap_or_default();
-    let moved = format!("n1 is connected to n3 at {}", cluster.address(1));
-    wait::until("n3 has moved", || cluster.node(0).log().contains(&moved).then_some(()));
+    // A connection alone records nothing: the others learn the new address from the first gossip message.
+    for at in [0, 2] {
+        wait::until("n3 has moved", || {
+            let third = cluster.status(at)?.peers.into_iter().find(|it| it.node.0 == 3)?;
+            (third.address.0 == cluster.address(1)).then_some(())
+        });
+    }
     cluster.stop(1);
     fs::remove_dir_all(cluster.data_dir(1)).unwrap();
     start(&mut cluster, 1);
