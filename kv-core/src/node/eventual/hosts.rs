@@ -131,14 +131,12 @@ impl Eventual {
             }
             Ordering::Greater | Ordering::Equal => {}
         }
-        let has_filled_me = epoch == self.epoch() && beacon.filled == Some(core.rounds.boot);
         let Some(peer) = self.peers.get_mut(&from) else { return };
         match peer.news.filter(|last| last.beacon.boot == beacon.boot) {
             Some(last) if last.id >= id => return,
             Some(_) => {}
             None => peer.forget_passes(),
         }
-        peer.has_filled_me |= has_filled_me;
         peer.news = Some(CommitNotices { beacon, epoch, id, at: core.now });
     }
 

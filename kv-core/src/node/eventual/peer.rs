@@ -39,8 +39,6 @@ pub(super) struct Peer {
     pub(super) passed: Option<Begun>,
     /// True if a pass has come to its end, with gaps or without, and the host has not refused a push since.
     pub(super) has_filled: bool,
-    /// True if the host has ever reported the same of its passes with this process.
-    pub(super) has_filled_me: bool,
     pub(super) pass_at: Instant,
     /// The passes in a row that have given way.
     pub(super) yield_count: u32,
@@ -68,7 +66,6 @@ impl Peer {
     /// Passes hold for one ring, and for one process of the host, which may have lost its disk since.
     pub(super) fn forget_passes(&mut self) {
         (self.pass, self.passed, self.has_filled) = (None, None, false);
-        self.has_filled_me = false;
         (self.pass_at, self.told.1) = (Instant::ZERO, Instant::ZERO);
     }
 }

@@ -164,12 +164,9 @@ impl Eventual {
 
     /// Returns whether another node should answer the scans of a shard with these homes.
     fn is_behind(&self, core: &Core, homes: &[NodeId]) -> bool {
-        self.fillers(core).any(|node| {
-            let peer = &self.peers[&node];
-            // If all homes are full, each lacks cells of the others. Scans must work then, to find keys to delete.
-            let awaits_first_pass = !peer.has_filled_me && !core.disk.is_scarce;
-            awaits_first_pass || (homes.contains(&node) && peer.has_filled)
-        })
+        // If all homes are full, each lacks cells of the others. Scans must work then, to find keys to delete.
+        let has_more = |node: NodeId| homes.contains(&node) && self.peers[&node].has_filled;
+        self.fillers(core).any(|node| !core.disk.is_scarce || has_more(node))
     }
 
     fn begin_work(

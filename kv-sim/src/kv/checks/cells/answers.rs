@@ -33,6 +33,8 @@ pub(super) struct Open {
     /// The hosts that the node certainly reached then and since, and those that had not filled it yet.
     pub(super) reached: Vec<NodeId>,
     fillers: Vec<NodeId>,
+    /// The fillers that had taken all keys of the node, so that they can answer a scan that its full disk cannot.
+    fuller: Vec<NodeId>,
     /// All states of the key on each disk since then.
     held: SortedMap<NodeId, Vec<Bytes>>,
     /// For a write: its entry, and then its result with the cell.
@@ -134,6 +136,8 @@ impl Observer {
         // A node that has taken over the address of a leaving one gets its own beacons, but never fills itself.
         let others = reached.iter().copied().filter(|host| *host != self.me);
         let fillers: Vec<NodeId> = others.filter(must_fill).collect();
+        let is_fuller = |host: &NodeId| self.links[&(self.me, *host)].has_taken_all();
+        let fuller: Vec<NodeId> = fillers.iter().copied().filter(is_fuller).collect();
         let (begun, held) = ((self.clock, summary), SortedMap::new());
         let mut open = Open {
             subject,
@@ -141,6 +145,7 @@ impl Observer {
             begun,
             reached,
             fillers,
+            fuller,
             held,
             index: None,
             written: None,
@@ -342,9 +347,10 @@ impl Observer {
             }
         });
         let told: Vec<Line<'_>> = told.collect();
-        let is_whole: bool = open.quorum().is_ok()
-            && open.fillers.is_empty()
-            && catalog.homes(range.start.keyspace, *shard).contains(&self.me);
+        let homes = catalog.homes(range.start.keyspace, *shard);
+        let is_best: bool = open.fillers.is_empty()
+            || (self.has_full_disks && !open.fuller.iter().any(|host| homes.contains(host)));
+        let is_whole: bool = open.quorum().is_ok() && is_best && homes.contains(&self.me);
         self.verdicts.judge(
             "eventual-listings",
             is_whole && told == expected && told.len() <= limit.rows as usize,

@@ -41,6 +41,8 @@ pub(super) struct Link {
     is_unheard: bool,
     /// The process there that this one has finished a pass with.
     filled_boot: Option<u64>,
+    /// True if that node has refused a push since the last beacon to there.
+    has_refused: bool,
     /// The newest epoch under which that node says that it has filled this one.
     pub(super) filled_epoch: u64,
     /// The writes that it has not confirmed, each with its last push and the beacons since.
@@ -59,6 +61,10 @@ impl Link {
     /// run that it does not know yet.
     fn is_known(&self) -> bool {
         self.news.is_some_and(|(beacon, ..)| self.filled_boot == Some(beacon.boot))
+    }
+
+    pub(super) fn has_taken_all(&self) -> bool {
+        self.is_known() && !self.has_refused
     }
 
     fn hinder(&mut self) {
@@ -139,7 +145,10 @@ impl Observer {
                     .filter(|((node, _), _)| *node == self.me && beacon.is_deaf);
                 open.for_each(|(_, open)| open.reached.retain(|host| *host != from));
             }
-            Body::Stored(Refused::All) => link.hinder(),
+            Body::Stored(Refused::All) => {
+                link.has_refused = true;
+                link.hinder();
+            }
             Body::Stored(Refused::Keys(_)) => link.owed.retain(|_, (push, _)| *push != Some(id)),
             Body::Compared(verdicts) => {
                 let probes = link
@@ -170,6 +179,7 @@ impl Observer {
         match body {
             Body::Beacon(beacon) if epoch == ring.epoch && ring.hosts().any(|host| host == to) => {
                 (link.hears, link.filled_boot) = (!beacon.is_deaf, beacon.filled);
+                link.has_refused = false;
                 self.judge_hints(to);
                 self.judge_median(beacon);
                 beacon.done.into_iter().for_each(|round| self.judge_passes(round));
