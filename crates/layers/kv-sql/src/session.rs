@@ -1,7 +1,7 @@
 //! Sessions: the way of a statement through the stages, its retries, and the transaction that `BEGIN` opens.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -255,6 +255,7 @@ impl<S: Store> Session<S> {
         parameters: &[Scalar],
     ) -> Outcome<Rows<S>, S> {
         let mut attempts = Attempts::new(&self.link, RETRY_TIME_MAX);
+        let has_timed_out = AtomicBool::new(false);
         loop {
             // An error, and a future that is dropped, leave this state behind.
             let open: Option<Transaction<S>> =
@@ -265,8 +266,13 @@ impl<S: Store> Session<S> {
                         None
                     }
                 };
-            let result: Outcome<Rows<S>, S> =
-                self.attempt((statement, access, parameters), open.as_ref(), &attempts).await;
+            let had_timed_out: bool = has_timed_out.load(Relaxed);
+            let result: Outcome<Rows<S>, S> = self
+                .attempt((statement, access, parameters), open.as_ref(), &attempts, &has_timed_out)
+                .await;
+            if result.is_err() && has_timed_out.load(Relaxed) != had_timed_out {
+                continue;
+            }
             let is_outdated: bool =
                 result.as_ref().is_err_and(|error| error.kind() == Some(ErrorKind::NoIndex));
             if is_outdated {
@@ -296,6 +302,7 @@ impl<S: Store> Session<S> {
         (statement, access, parameters): (&Statement, &Access, &[Scalar]),
         open: Option<&Transaction<S>>,
         attempts: &Attempts,
+        has_timed_out: &AtomicBool,
     ) -> Outcome<Rows<S>, S> {
         let name = access.from().map(|from| &from.table);
         let cached: Option<Arc<Catalog>> = self.engine.catalogs().get(&self.link.keyspace).cloned();
@@ -333,6 +340,7 @@ impl<S: Store> Session<S> {
             memory,
             page_rows: *page_rows,
             is_autocommit: open.is_none(),
+            has_timed_out,
         };
         let rows: Outcome<Rows<S>, S> = match (&statement.command, write, open) {
             (Command::Explain { is_analyzed, .. }, ..) => {

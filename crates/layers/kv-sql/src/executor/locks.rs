@@ -12,6 +12,7 @@
 //! so it is used only by statements that commit at once, and that can be retried if the index turns out to be gone.
 
 use std::collections::BTreeSet;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -20,6 +21,7 @@ use kv_task::{Store, answer, race};
 use kv_types::index::{Index, Select, Shape, Source, has_null, key_of};
 use kv_types::op::{Key, Page};
 use kv_types::program::Content;
+use kv_types::values::ErrorKind;
 
 use super::Executor;
 use super::fetcher::{Fetcher, Projection, View};
@@ -31,15 +33,8 @@ use crate::table::Table;
 /// The most unique values that a statement looks up. Each takes several round trips, so more are faster in the queue.
 const LOOKUPS_MAX: usize = 4;
 /// The timeout of a lookup. It waits for prepared transactions, which may be waiting for this one's locks, and deadlock
-/// detection does not see that. It does see the range lock that the statement takes instead.
+/// detection does not see that. The statement then starts over with range locks, which it does see.
 const LOOKUP_TIME_MAX: Duration = Duration::from_millis(1_500);
-
-/// The result of a lookup in a unique index.
-enum Holder {
-    Row(Bytes),
-    Nobody,
-    TimedOut,
-}
 
 /// The locks of one statement that writes.
 pub(super) struct Locks<'a, S: Store> {
@@ -80,14 +75,7 @@ impl<'a, S: Store> Locks<'a, S> {
         };
         let mut keys: Vec<Bytes> = Vec::new();
         for range in &plan.ranges {
-            match self.lock_value(range).await? {
-                Holder::Row(key) => keys.push(key),
-                Holder::Nobody => {}
-                Holder::TimedOut => {
-                    self.queue(&[range]).await?;
-                    return Ok(plan);
-                }
-            }
+            keys.extend(self.lock_value(range).await?);
             // An earlier row of the same upsert may have got the value.
             keys.extend(self.txn.written.keys_in(self.executor.link, self.view(), range).await?);
         }
@@ -108,7 +96,9 @@ impl<'a, S: Store> Locks<'a, S> {
 
     /// The index that lets a plan do without range locks. Any number of rows may have a NULL.
     fn unique_index(&self, plan: &Plan) -> Option<&'a Index> {
-        let id: u32 = plan.unique_index.filter(|_| self.executor.is_autocommit)?;
+        let may_look_up: bool =
+            self.executor.is_autocommit && !self.executor.has_timed_out.load(Relaxed);
+        let id: u32 = plan.unique_index.filter(|_| may_look_up)?;
         let index: &Index = self.executor.indexes.iter().find(|index| index.id == id)?;
         let has_nulls: bool = plan.ranges.iter().any(|range| has_null(values_of(range)));
         (index.enforced_at.is_some() && !has_nulls).then_some(index)
@@ -136,13 +126,13 @@ impl<'a, S: Store> Locks<'a, S> {
     }
 
     /// Finds the stored row with a unique value, and keeps all other rows from getting that value.
-    async fn lock_value(&self, range: &Select) -> Outcome<Holder, S> {
-        let first: Holder = self.look_up(range).await?;
-        match &first {
-            // The row comes before the claim, as in a commit.
-            Holder::Row(key) if self.lock_and_recheck(key, range).await? => return Ok(first),
-            Holder::TimedOut => return Ok(first),
-            Holder::Row(_) | Holder::Nobody => {}
+    async fn lock_value(&self, range: &Select) -> Outcome<Option<Bytes>, S> {
+        let first: Option<Bytes> = self.look_up(range).await?;
+        // The row comes before the claim, as in a commit.
+        if let Some(key) = &first
+            && self.lock_and_recheck(key, range).await?
+        {
+            return Ok(first);
         }
         planted!(Mutant::AbsenceNotClaimed, return self.look_up(range).await);
         self.txn.step(TxnOp::GetForUpdate { key: range.shape.claim(values_of(range)) }).await?;
@@ -171,7 +161,7 @@ impl<'a, S: Store> Locks<'a, S> {
     }
 
     /// Reads the index at a new timestamp, without locks.
-    async fn look_up(&self, range: &Select) -> Outcome<Holder, S> {
+    async fn look_up(&self, range: &Select) -> Outcome<Option<Bytes>, S> {
         let link = self.executor.link;
         let read = async {
             let mut select = Select { at: Some(link.timestamp().await?), ..range.clone() };
@@ -179,18 +169,20 @@ impl<'a, S: Store> Locks<'a, S> {
                 let Page { rows, next } =
                     answer::page(link.call(Call::Select(select.clone().into())).await?);
                 if let Some(row) = rows.first() {
-                    return Ok(Holder::Row(key_of(&row.key.bytes)));
+                    return Ok(Some(key_of(&row.key.bytes)));
                 }
                 // A page may hold only expired rows.
                 let (Some(cut), Some((rest, limit, direction))) = (next, select.paging()) else {
-                    return Ok(Holder::Nobody);
+                    return Ok(None);
                 };
                 select = select.within(direction.rest(rest, cut), limit);
             }
         };
         let timeout = async {
             link.sleep(LOOKUP_TIME_MAX).await;
-            Ok(Holder::TimedOut)
+            // To join the queue now, with rows locked, could deadlock with the statement at its head.
+            self.executor.has_timed_out.store(true, Relaxed);
+            Err(ErrorKind::NoIndex.because("a lookup in a unique index timed out").into())
         };
         race(read, timeout).await
     }

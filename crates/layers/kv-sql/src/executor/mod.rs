@@ -14,6 +14,8 @@ mod unreadable;
 mod write_set;
 mod writer;
 
+use std::sync::atomic::AtomicBool;
+
 use bytes::Bytes;
 use kv_task::Store;
 use kv_types::id::Timestamp;
@@ -169,6 +171,8 @@ pub(crate) struct Executor<'a, S> {
     pub(crate) page_rows: u32,
     /// True if the statement is a transaction of its own, so its caller sees no result before the commit.
     pub(crate) is_autocommit: bool,
+    /// Set when a lookup in a unique index times out. That ends the attempt, and the next ones lock ranges instead.
+    pub(crate) has_timed_out: &'a AtomicBool,
 }
 
 impl<S: Store> Executor<'_, S> {
