@@ -286,10 +286,11 @@ pub async fn patiently<S: Handle, T, F: Future<Output = Result<T, S::Error>>>(
     store: &S,
     work: impl Fn() -> F,
 ) -> Result<T, S::Error> {
-    let until = store.now() + PATIENCE.min(6 * store.time_limit());
+    let began = store.now();
+    let has_time = || store.now() < began + PATIENCE.min(6 * store.time_limit());
     loop {
         match work().await {
-            Err(error) if error.may_pass() && store.now() < until => store.sleep(PAUSE).await,
+            Err(error) if error.may_pass() && has_time() => store.sleep(PAUSE).await,
             result => return result,
         }
     }
