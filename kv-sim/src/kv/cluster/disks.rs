@@ -4,6 +4,7 @@
 //! segments many times.
 
 use std::collections::BTreeSet;
+use std::ops::Range;
 
 use kv_core::client::{Answer, CallError};
 use kv_core::id::Incarnation;
@@ -50,7 +51,7 @@ pub(in crate::kv) fn tree_options(memory: Memory, mutants: Mutants, seed: u64) -
 
 /// Changes some bits of one file of a server. None if it has none yet, or no cluster that could repair it.
 pub(in crate::kv) fn rot(disk: &SimDisk, rng: &mut Rng) -> Option<String> {
-    kv_storage::identity::read(disk).ok()??.cluster?;
+    let identity = kv_storage::identity::read(disk).ok()?.filter(|it| it.cluster.is_some())?;
     let in_tree = |name: String| format!("{TREE_FOLDER}/{name}");
     let tables = disk.list(TREE_FOLDER).unwrap_or_default().into_iter().map(in_tree);
     let names = disk.list("").unwrap_or_default().into_iter().chain(tables);
@@ -63,21 +64,23 @@ pub(in crate::kv) fn rot(disk: &SimDisk, rng: &mut Rng) -> Option<String> {
         return None;
     }
     let path = &files[rng.index(files.len())];
+    let tail = kv_storage::log::unconfirmed_tail(disk, identity.incarnation);
+    let spared: Range<u64> = tail.filter(|(file, _)| file == path).map_or(0..0, |(_, range)| range);
     let mut rotten = 0;
     for _ in 0..rng.between(1, BITS_MAX) {
-        rotten += u32::from(rot_one(disk, path, rng));
+        rotten += u32::from(rot_one(disk, path, &spared, rng));
     }
     (rotten > 0).then(|| format!("{rotten} bits of {path}"))
 }
 
-fn rot_one(disk: &SimDisk, path: &str, rng: &mut Rng) -> bool {
+fn rot_one(disk: &SimDisk, path: &str, spared: &Range<u64>, rng: &mut Rng) -> bool {
     let Ok(file) = disk.open(path) else { return false };
     let size = file.size().unwrap_or(0);
     for _ in 0..TRIES {
         let mut byte = [0];
         let offset = rng.below(size.max(1));
         let is_there = file.read_at(offset, &mut byte).is_ok_and(|count| count == 1);
-        if is_there && byte != [0] {
+        if is_there && byte != [0] && !spared.contains(&offset) {
             return disk.rot(path, offset, rng.below(8) as u8).is_ok();
         }
     }

@@ -2,12 +2,13 @@
 
 use std::collections::BTreeMap;
 use std::io;
+use std::ops::Range;
 
 use kv_types::id::{Incarnation, ShardId};
 
 use super::error::{DamageKind, RecoveryError};
-use super::recovery::{Scan, scan_segments};
-use super::segment::{list_segments, segment_number};
+use super::recovery::{Scan, scan, scan_segments};
+use super::segment::{list_segments, segment_name, segment_number};
 use super::{LogGroup, LogOptions, SEGMENT_BYTES};
 use crate::mutants::Mutants;
 use crate::vfs::Vfs;
@@ -58,6 +59,18 @@ pub(crate) fn check(vfs: &dyn Vfs, incarnation: Incarnation) -> io::Result<LogCh
         segments.retain(|segment| damaged.is_some_and(|damaged| *segment > damaged));
     }
     Ok(check)
+}
+
+/// The end of the log that no later batch confirms as durable, as a file and a range in it. Corruption there looks like
+/// a torn write, so fault injection must leave it alone.
+#[must_use]
+pub fn unconfirmed_tail(vfs: &dyn Vfs, incarnation: Incarnation) -> Option<(String, Range<u64>)> {
+    let mutants = Mutants::NONE;
+    let options =
+        LogOptions { incarnation, segment_bytes: SEGMENT_BYTES, accept_damage: true, mutants };
+    let found: Scan = scan(vfs, options).ok()?;
+    let last = found.segments.back()?;
+    Some((segment_name(last.number), last.end - found.unproven.len() as u64..last.end))
 }
 
 impl LogCheck {

@@ -88,6 +88,7 @@ use kv_types::storage::{Append, GroupWrite, LogCounters, StorageReply};
 use kv_types::tables::ShardMap;
 
 pub(crate) use check::check;
+pub use check::unconfirmed_tail;
 pub use error::{Damage, DamageKind, LogError, RecoveryError};
 pub use format::RecordError;
 use format::{BatchBuilder, BatchInfo, FileId};

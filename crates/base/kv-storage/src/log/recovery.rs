@@ -63,7 +63,7 @@ pub(crate) struct Scan {
     /// The stream is known to be durable up to here.
     durable: u64,
     /// The rest of the last segment, up to the stream's end, which no batch confirms as durable.
-    unproven: Vec<u8>,
+    pub(super) unproven: Vec<u8>,
     /// Lost part of the log. Only batches before it in the stream were read.
     pub(super) damage: Option<Damage>,
 }
