@@ -19,6 +19,8 @@ use crate::scenario::Scenario;
 const SLACK_MS: u64 = 100;
 /// Tolerance for a jump that is too short to be noticed, and for the changes of leaders that it causes.
 const JUMP_SLACK_MS: u64 = 30_000;
+/// The shortest pause, in nanoseconds, after which a leader may start over.
+const PAUSE_MIN: u64 = 5_000_000_000;
 const NAME: &str = "clock-part";
 
 /// A timestamp's clock part, and when it was issued; both in milliseconds.
@@ -42,6 +44,8 @@ pub(in crate::kv) struct ClockPart {
     last: Timestamp,
     /// The leader that issues, and its first timestamp.
     leader: Option<(ProcessId, Term, Issued)>,
+    /// The last step in which that leader was ready to issue.
+    stepped_at: u64,
     /// The timestamp from which on the clock part has advanced furthest beyond its limit.
     slowest: Option<Issued>,
     count: u64,
@@ -84,6 +88,11 @@ impl ClockPart {
         now: u64,
         (term, last): (Term, Timestamp),
     ) -> Result<(), Violation> {
+        if self.leader.is_none_or(|(leader, ..)| leader == server) {
+            // After a long pause a leader distrusts its monotonic clock, and starts over like a new one.
+            self.leader.take_if(|_| now >= self.stepped_at + PAUSE_MIN);
+            self.stepped_at = now;
+        }
         if last <= self.last || (self.is_excused && !self.has_single_jump) {
             return Ok(());
         }
@@ -167,10 +176,20 @@ mod tests {
         for (term, (now, shown)) in (1..).zip(issued) {
             let term = Term(if changes { term } else { 1 });
             let issued = (term, Timestamp::at_millis(shown * 1_000));
+            clock_part.stepped_at = now * 1_000_000_000; // The leader has not paused.
             let step = clock_part.on_step(ProcessId::Server(0), now * 1_000_000_000, issued);
             step.map_err(|violation| violation.detail)?;
         }
         Ok(())
+    }
+
+    #[test]
+    fn a_leader_may_stand_still_during_its_own_pause() {
+        let mut clock_part = ClockPart::new([]);
+        for (now, shown) in [(0, 50_000), (10, 51_000)] {
+            let issued = (Term(1), Timestamp::at_millis(shown));
+            assert!(clock_part.on_step(ProcessId::Server(0), now * 1_000_000_000, issued).is_ok());
+        }
     }
 
     #[test]

@@ -61,6 +61,8 @@ const SWITCH: u64 = 3;
 #[derive(Clone, Debug)]
 pub(in crate::kv) struct Releases {
     versions: Arc<[AtomicU8]>,
+    /// The highest version that each server has run.
+    highest: Arc<[AtomicU8]>,
     /// Clients of the workload; behind them come operators.
     clients: u16,
     before: Release,
@@ -71,8 +73,9 @@ impl Releases {
     pub(in crate::kv) fn new(scenario: &Scenario, clients: u16) -> Self {
         let count = scenario.cluster.nodes + scenario.cluster.spares;
         let versions = (0..count).map(|_| AtomicU8::new(VERSION_NEWEST)).collect();
+        let highest = (0..count).map(|_| AtomicU8::new(0)).collect();
         let (before, switch_at) = (Release::before(scenario), scenario.safety / SWITCH);
-        Self { versions, clients, before, switch_at }
+        Self { versions, highest, clients, before, switch_at }
     }
 
     /// The release that a server is started with.
@@ -91,7 +94,14 @@ impl Releases {
     pub(in crate::kv) fn set(&self, server: ProcessId, release: Release) {
         if let ProcessId::Server(index) = server {
             self.versions[usize::from(index)].store(release.protocol, Ordering::Relaxed);
+            self.highest[usize::from(index)].fetch_max(release.protocol, Ordering::Relaxed);
         }
+    }
+
+    /// Returns true if a server has run a later release than it does now.
+    pub(in crate::kv) fn is_downgraded(&self, server: ProcessId) -> bool {
+        let ProcessId::Server(index) = server else { return false };
+        self.version_of(server) < self.highest[usize::from(index)].load(Ordering::Relaxed)
     }
 
     /// The version on a connection to a process. Where releases mix, the first clients are of the earlier one.

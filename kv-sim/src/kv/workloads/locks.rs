@@ -78,6 +78,7 @@ async fn run(store: Store, scenario: Scenario, share: Share, mut rng: Rng) {
         leases: leases.clone(),
         rng: Rng::fork(rng.below(u64::MAX), "probes", 0),
         has_faults: !scenario.faults.is_empty(),
+        has_client_crashes: scenario.workload.abandon_rate > 0,
         has_full_disks: scenario
             .faults
             .iter()

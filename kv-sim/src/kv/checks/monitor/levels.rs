@@ -24,6 +24,8 @@ pub(super) struct Levels {
     /// The highest lock that the node has had, or was told to take.
     lock: Level,
     known: Known,
+    /// The other members before and after the last step. A deposed leader may learn of a new one just after it locks.
+    members: (Vec<NodeId>, Vec<NodeId>),
     /// The open requests for a raise, each with what was known at its arrival. More may come in the same step.
     raises: BTreeMap<RequestHandle, Known>,
 }
@@ -34,11 +36,11 @@ type Known = SortedMap<NodeId, (Instant, Level)>;
 /// A member that has not said within a time that it knows a level.
 fn unready(
     known: &Known,
-    (now, node): (Instant, &Node),
+    (now, mut members): (Instant, impl Iterator<Item = NodeId>),
     level: Level,
     time: Duration,
 ) -> Option<NodeId> {
-    others(node).find(|other| {
+    members.find(|other| {
         known.get(other).is_none_or(|(at, newest)| *at + time < now || *newest < level)
     })
 }
@@ -51,6 +53,13 @@ fn others(node: &Node) -> impl Iterator<Item = NodeId> {
 impl Levels {
     pub(super) fn new(lock: Level) -> Self {
         Self { lock, ..Self::default() }
+    }
+
+    pub(super) fn after_step(&mut self, node: &Node) {
+        let (before, after) = &mut self.members;
+        std::mem::swap(before, after);
+        after.clear();
+        after.extend(others(node));
     }
 
     pub(super) fn on_request(&mut self, handle: RequestHandle, body: &ClientRequest) {
@@ -81,8 +90,9 @@ impl Levels {
         match request {
             StorageRequest::StoreIdentity(identity) if identity.lock > self.lock => {
                 self.lock = identity.lock;
+                let members = others(node).filter(|member| self.members.0.contains(member));
                 let unready: Option<NodeId> =
-                    unready(&self.known, (now, node), identity.lock, STALE);
+                    unready(&self.known, (now, members), identity.lock, STALE);
                 require!(
                     Levels,
                     unready.is_none(),
@@ -133,7 +143,7 @@ impl Levels {
         {
             require!(
                 Levels,
-                unready(&known, (now, node), Level::NEWEST, FRESH).is_some(),
+                unready(&known, (now, others(node)), Level::NEWEST, FRESH).is_some(),
                 "refuses to finalize an upgrade that all nodes are ready for"
             );
         }

@@ -276,6 +276,7 @@ impl Probe {
     /// The node has taken a step, whose outputs have not left yet.
     pub(in crate::kv) fn after_step(&self, now: Instant, node: &Node) {
         self.check(|Records { servers, logs, .. }| {
+            servers[self.index].levels.after_step(node);
             servers[self.index].policy.after_step((now, node), logs)
         });
     }

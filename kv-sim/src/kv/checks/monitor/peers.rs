@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use kv_core::id::NodeId;
+use kv_core::runs::{Run, RunMessage};
 use kv_core::tables::SortedMap;
 use kv_core::time::Instant;
 use kv_core::wire::{PeerFrame, PeerMessage};
@@ -20,6 +21,9 @@ pub(super) struct Peer {
     /// How often its connection has broken after a confirmation, and the last time. The node may count more failures.
     pub(super) failures: Option<(u32, Instant)>,
     has_confirmed: bool,
+    /// The last run that it has introduced. The node may drop its frames until it has accepted that run, after which
+    /// the introductions end.
+    run: Option<Run>,
 }
 
 #[derive(Debug, Default)]
@@ -33,9 +37,19 @@ impl Peers {
     pub(super) fn on_frame(&mut self, now: Instant, frame: &PeerFrame) {
         let peer: &mut Peer = self.0.entry(frame.from).or_default();
         peer.heard_at = Some(now);
+        let mut is_taken: bool = true;
+        if let Some(PeerMessage::Run(RunMessage::Stamp { mark, introduction, is_asking, .. })) =
+            frame.messages.last()
+        {
+            if introduction.is_some() && !is_asking {
+                peer.run = Some(mark.run);
+            }
+            is_taken = introduction.is_none() && peer.run == Some(mark.run);
+        }
         for message in &frame.messages {
             if let PeerMessage::Confirmed(confirmation) = message {
-                (peer.is_unfit, peer.has_confirmed) = (confirmation.is_unfit, true);
+                peer.is_unfit = confirmation.is_unfit;
+                peer.has_confirmed |= is_taken;
                 peer.full_since = peer.full_since.or(Some(now)).filter(|_| confirmation.is_full);
             }
         }

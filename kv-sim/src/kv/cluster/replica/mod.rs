@@ -310,6 +310,10 @@ impl Replica {
         match wire::decode(bytes) {
             Ok(Frame::Peer(frame)) => {
                 let is_known = frame.is_known_to(self.release.protocol);
+                // A delayed frame can outlive the process that it was written for, which a connection would not.
+                if !is_known && self.releases.is_downgraded(out.process()) {
+                    return;
+                }
                 assert!(is_known, "a message that this release cannot read: {frame:?}");
                 if self.node.map().is_some_and(|map| map.member(frame.from).is_none()) {
                     self.heard.insert(frame.from, from);

@@ -63,6 +63,8 @@ pub(super) struct Model {
     has_wrong_clocks: bool,
     /// True if a timeline sets a wall clock, which may be that of any server.
     has_set_clock: bool,
+    /// True if a server starts with a wrong clock. Its writes before its first contact keep versions in the future.
+    starts_with_wrong_clock: bool,
     /// True if a node may be out of contact with two others, whose clocks would correct its own.
     may_isolate: bool,
     /// The time of the first response.
@@ -86,6 +88,7 @@ impl Model {
         Self {
             has_wrong_clocks: has_wrong_clocks(scenario),
             has_set_clock: scenario.faults.iter().any(is_set),
+            starts_with_wrong_clock: scenario.faults.contains(&FaultSpec::WrongClock),
             may_isolate: scenario.cluster.nodes < 3 || !scenario.faults.iter().all(is_set),
             founder_count: scenario.cluster.nodes.into(),
             ..Self::default()
@@ -117,7 +120,7 @@ impl Model {
 
     /// The highest version that a copy of the write may have.
     fn highest(&self, write: &Record) -> Timestamp {
-        let bound = if self.has_wrong_clocks {
+        let bound = if self.has_wrong_clocks || self.starts_with_wrong_clock {
             Timestamp::MAX
         } else {
             true_time(write.ended + SKEW_NANOS)

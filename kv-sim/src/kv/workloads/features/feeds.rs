@@ -1,6 +1,7 @@
 //! The change feed of the tenant's keyspace, which must report exactly the changes that the model predicts.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::ops::Range;
 use std::sync::Mutex;
 
 use bytes::Bytes;
@@ -41,9 +42,12 @@ pub(super) struct Follower {
     cursor: Cursor,
     /// The version and expiry of each key in its last event; none after its removal.
     copy: BTreeMap<Bytes, Option<(Timestamp, Option<u64>)>>,
-    /// The events that are not checked yet, and the steps that the watch has not passed, each with its end.
+    /// The events that are not checked yet, and the steps that the watch has not passed, each with its period.
     received: Vec<Event>,
-    expected: VecDeque<(Timestamp, Alternatives)>,
+    expected: VecDeque<(Range<Timestamp>, Alternatives)>,
+    /// Writes that report no expiry although their key had expired by the commit: the version, and the expiry time.
+    /// That is right if their transaction wrote before that time.
+    overwrites: Vec<(Timestamp, u64)>,
 }
 
 impl Follower {
@@ -51,8 +55,8 @@ impl Follower {
         self.watch.get_mut().expect("it is never locked")
     }
 
-    pub(super) fn expect(&mut self, until: Timestamp, alternatives: Alternatives) {
-        self.expected.push_back((until, alternatives));
+    pub(super) fn expect(&mut self, step: Range<Timestamp>, alternatives: Alternatives) {
+        self.expected.push_back((step, alternatives));
     }
 
     /// Checks events until one is wrong. The future may be dropped at any time.
@@ -84,9 +88,13 @@ impl Follower {
             // The watch must continue at the same place.
             Err(_) => self.admin.sleep(PAUSE).await,
         }
-        while self.expected.front().is_some_and(|(until, _)| *until <= self.cursor.version)
-            && let Some((until, alternatives)) = self.expected.pop_front()
+        while self.expected.front().is_some_and(|(step, _)| step.end <= self.cursor.version)
+            && let Some((Range { start, end: until }, alternatives)) = self.expected.pop_front()
         {
+            for (version, end) in self.overwrites.extract_if(.., |(version, _)| *version <= until) {
+                let what = format!("whether the write at {version} hides an earlier expiry");
+                ensure_eq(&what, end < start.millis(), false)?;
+            }
             let count: usize = self.received.partition_point(|event| event.version <= Some(until));
             let mut received: Vec<Event> = self.received.drain(..count).collect();
             received.sort_by(|one, other| one.key.cmp(&other.key));
@@ -110,14 +118,16 @@ impl Follower {
         let (Change { key, mut operations, previous, kind, value, expires, .. }, version) =
             (change, self.cursor.version);
         if let Some(last) = self.copy.insert(key.clone(), kind.map(|_| (version, expires))) {
-            let has_expired: bool =
-                last.and_then(|(_, end)| end).is_some_and(|end| end <= version.millis());
+            let ended: Option<u64> =
+                last.and_then(|(_, end)| end).filter(|end| *end <= version.millis());
+            let reports_expiry: bool = operations.first() == Some(&Operation::Expired);
+            self.overwrites.extend(ended.filter(|_| !reports_expiry).map(|end| (version, end)));
             ensure_eq(
                 &format!(
-                    "the previous version of {key:?} at {version}, and whether it has expired"
+                    "the previous version of {key:?} at {version}, and whether it has expired early"
                 ),
-                (previous, operations.first() == Some(&Operation::Expired)),
-                (last.map(|(version, _)| version), has_expired),
+                (previous, reports_expiry && ended.is_none()),
+                (last.map(|(version, _)| version), false),
             )?;
         }
         operations.retain(|name| !matches!(name, Operation::Expired | Operation::HashExpired));
@@ -236,9 +246,10 @@ impl Tenant {
         ensure_eq("the snapshot of a watch", snapshot, expected)?;
         // The short lease may have ended just before the cursor, so the events up to this step are unknown.
         self.check_unchanged("the start of a watch", &[]).await?;
-        let (admin, expected) = (self.admin.clone(), [(self.state.at, None)].into());
+        let (admin, expected) = (self.admin.clone(), [(Timestamp(0)..self.state.at, None)].into());
         let (watch, (copy, received)) = (Mutex::new(watch), Default::default());
         self.follower = Some(Follower {
+            overwrites: Vec::new(),
             watch,
             admin,
             subject,

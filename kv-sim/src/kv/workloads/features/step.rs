@@ -112,7 +112,9 @@ impl Tenant {
             let is_early: bool = tasks::true_time(&self.admin.store) < lease.safe_until;
             ensure_eq(&format!("lease {} has expired before its TTL", lease.id), is_early, false)?;
         }
-        follower.iter_mut().for_each(|follower| follower.expect(observed.at, events.clone()));
+        follower
+            .iter_mut()
+            .for_each(|follower| follower.expect(began..observed.at, events.clone()));
         (self.state, self.follower) = (observed, follower);
         tasks::judge(&self.admin.store, NAME, Some(Proof::OwnCommit), None);
         Ok(response.is_ok())

@@ -20,6 +20,8 @@ const SHORT_TTL: Duration = Duration::from_secs(1);
 const LONG_TTL: Duration = Duration::from_secs(2);
 /// How late a lease may expire in a healthy cluster. A blocked call takes longer to time out.
 const DELAY_MAX: Duration = Duration::from_secs(2);
+/// How long the lock of a crashed reaper can keep the others from a lease.
+const ABANDONED_LOCK_TIME: Duration = Duration::from_secs(4);
 /// A slower poll shows that the cluster is not healthy, for example because of a timeline.
 const POLL_TIME_MAX: Duration = Duration::from_millis(300);
 
@@ -27,6 +29,7 @@ pub(super) struct Probes {
     pub(super) leases: Leases<Store>,
     pub(super) rng: Rng,
     pub(super) has_faults: bool,
+    pub(super) has_client_crashes: bool,
     pub(super) has_full_disks: bool,
 }
 
@@ -81,6 +84,8 @@ impl Probes {
         let sent_at: Duration = tasks::true_time(store);
         let id: LeaseId = self.grant(LONG_TTL).await?;
         let (mut age, mut is_healthy): (Duration, bool) = (Duration::ZERO, !self.has_faults);
+        let delay_max: Duration =
+            DELAY_MAX + ABANDONED_LOCK_TIME * u32::from(self.has_client_crashes);
         let mut overdue_since: Option<Duration> = None;
         let mistake: Option<String> = loop {
             let lease = self.leases.list().await?.into_iter().find(|lease| lease.id == id);
@@ -92,7 +97,7 @@ impl Probes {
             };
             if is_healthy
                 && lease.left.is_zero()
-                && age > *overdue_since.get_or_insert(age) + DELAY_MAX
+                && age > *overdue_since.get_or_insert(age) + delay_max
             {
                 break Some(format!("lease {id} of {LONG_TTL:?} still exists after {age:?}"));
             }

@@ -22,6 +22,10 @@ const PAUSE: u64 = 50_000_000;
 
 /// A frontend loses its places after 4 s of silence, and the first second of that may be its usual pause.
 const SILENCE_MAX: u64 = 3_000_000_000;
+/// A new leader waits this long for the frontends.
+const GRACE: u64 = 2_000_000_000;
+/// The time after which a frontend repeats a request that was lost.
+const ATTEMPT_TIME: u64 = 1_000_000_000;
 
 /// The workload `redis-queue`.
 #[derive(Debug)]
@@ -161,7 +165,8 @@ impl Pop {
         let (begin, end, allowances) = (self.began_at, self.ended_at, &timeline.allowances);
         let silence: u64 =
             allowances.cut_off(Some(self.process), begin, end) + allowances.outage(begin, end);
-        silence + allowances.for_round_trips(4) < SILENCE_MAX
+        let retry_count: u64 = if end - begin < GRACE { 0 } else { allowances.retry_count(2) };
+        silence + retry_count * ATTEMPT_TIME + allowances.for_round_trips(4) < SILENCE_MAX
     }
 }
 
