@@ -165,9 +165,11 @@ impl Round {
                     load([values, select(0)].concat()),
                     select(database),
                     multi(["FLUSHDB".into()]),
-                    vec![format!("EXISTS {all}")],
+                    // The clock comes first, because it would run out while so many keys are read.
                     select(0),
                     sample.clone(),
+                    select(database),
+                    vec![format!("EXISTS {all}")],
                 ]
             }
             Kind::Copy => {
@@ -217,7 +219,7 @@ impl Round {
     fn judge(&self) -> Result<Option<Proof>, String> {
         let results: Vec<&[i64]> = self.results[2..].iter().map(Vec::as_slice).collect();
         match (self.kind, &results[..]) {
-            (Kind::Flush, [_, _, [0], _, [clock, _]]) => Ok((*clock > 0).then_some(Proof::Flush)),
+            (Kind::Flush, [_, _, _, [clock, _], _, [0]]) => Ok((*clock > 0).then_some(Proof::Flush)),
             (Kind::Copy, [_, [clock, copied]]) if *copied == clock + 1 => {
                 Ok((*clock > 0).then_some(Proof::Copy))
             }
