@@ -219,7 +219,9 @@ impl Round {
     fn judge(&self) -> Result<Option<Proof>, String> {
         let results: Vec<&[i64]> = self.results[2..].iter().map(Vec::as_slice).collect();
         match (self.kind, &results[..]) {
-            (Kind::Flush, [_, _, _, [clock, _], _, [0]]) => Ok((*clock > 0).then_some(Proof::Flush)),
+            (Kind::Flush, [_, _, _, [clock, _], _, [0]]) => {
+                Ok((*clock > 0).then_some(Proof::Flush))
+            }
             (Kind::Copy, [_, [clock, copied]]) if *copied == clock + 1 => {
                 Ok((*clock > 0).then_some(Proof::Copy))
             }
