@@ -38,6 +38,8 @@ pub struct Socket {
     pub remote: SocketAddrV4,
     /// Whether the handshake is complete and neither side has closed.
     pub is_established: bool,
+    /// The bytes that the other side has not acknowledged yet.
+    pub unacknowledged_bytes: u32,
 }
 
 /// Some hosts and the switch between them.
@@ -207,7 +209,10 @@ fn parse_socket(line: &str) -> Option<Socket> {
     let mut fields = line.split_whitespace().skip(1);
     let local = address(fields.next()?)?;
     let remote = address(fields.next()?)?;
-    Some(Socket { local, remote, is_established: fields.next()? == ESTABLISHED })
+    let is_established = fields.next()? == ESTABLISHED;
+    let (send_queue, _) = fields.next()?.split_once(':')?;
+    let unacknowledged_bytes = u32::from_str_radix(send_queue, 16).ok()?;
+    Some(Socket { local, remote, is_established, unacknowledged_bytes })
 }
 
 /// The switch's end of the cable to a host.

@@ -51,6 +51,14 @@ impl Raw {
         let _ = self.stream.write_all(bytes);
     }
 
+    /// The port of this end.
+    ///
+    /// # Panics
+    /// If the system does not tell it.
+    pub fn local_port(&self) -> u16 {
+        self.stream.local_addr().expect("a connected socket has an address").port()
+    }
+
     /// Sends no more.
     pub fn finish(&mut self) {
         let _ = self.stream.shutdown(Shutdown::Write);

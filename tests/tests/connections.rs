@@ -130,13 +130,18 @@ fn clients_and_peers_that_vanish_give_their_places_back() {
     let peer = PeerHello { node: NodeId(9), incarnation: Incarnation(9), cluster: None };
     let hellos = [client_hello(), Hello { peer: Some(peer), ..client_hello() }];
     let held = hosts.on(1, || hellos.map(|hello| Raw::welcomed(&address, hello)));
+    let ports = held.each_ref().map(Raw::local_port);
     let connected = || {
-        let sockets = hosts.sockets(0);
-        sockets.iter().filter(|socket| socket.is_established).count()
+        let sockets = hosts.sockets(0).into_iter();
+        Vec::from_iter(sockets.filter(|it| it.is_established && ports.contains(&it.remote.port())))
     };
-    assert!(connected() >= held.len());
+    // TCP keepalive probes only idle connections. One with data in flight ends by the kernel's retransmission limit.
+    wait::until("idle connections", || {
+        let idle = connected().into_iter().filter(|it| it.unacknowledged_bytes == 0);
+        (idle.count() == held.len()).then_some(())
+    });
     hosts.cut(&[0], &[1]);
-    wait::until("all connections to be missed", || (connected() == 0).then_some(()));
+    wait::until("all connections to be missed", || connected().is_empty().then_some(()));
     drop(held);
 }
 
