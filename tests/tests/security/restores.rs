@@ -125,6 +125,20 @@ fn a_restore_lets_nobody_in_whom_the_operator_did_not_expect() {
 }
 
 #[test]
+fn a_full_restore_does_not_let_in_another_user_of_the_same_name() {
+    let (source, target) = (secured(1, &[]), secured(1, &[]));
+    for cluster in [&source, &target] {
+        cluster
+            .as_root("kv user add ann --role reader --no-password; kv user add-token ann laptop");
+    }
+    source.as_root("kv put salary 100; kv backup all.kvb");
+    let restore = format!("kv restore {} --user root", source.path("all.kvb").display());
+    fails(target.script(&restore), "user 'ann' could read keys");
+    target.as_root("kv user remove ann");
+    target.script(&restore).succeeds();
+}
+
+#[test]
 fn only_administrators_can_read_the_saved_users_of_a_standby() {
     let backups = tempfile::tempdir().unwrap();
     let path = backups.path().to_str().unwrap();

@@ -34,8 +34,8 @@ struct Origin<'a> {
 enum Identity {
     /// Within a cluster, a user who is removed and added again gets another id.
     Id,
-    /// A full restore would otherwise add that user.
-    Name,
+    /// A full restore would otherwise add that user. One who logs in only by certificate has nothing but a name.
+    SecretOrName,
     Secret,
 }
 
@@ -86,7 +86,7 @@ impl PermissionChanges {
             };
             let identity = match (is_source, &plan.users) {
                 (true, _) => Identity::Id,
-                (false, Some(_)) => Identity::Name,
+                (false, Some(_)) => Identity::SecretOrName,
                 (false, None) => Identity::Secret,
             };
             let origin = Origin { access, name, identity };
@@ -132,7 +132,9 @@ impl PermissionChanges {
             let same_user =
                 origin.access.named(&user.name).filter(|(other_id, other)| match origin.identity {
                     Identity::Id => other_id == id,
-                    Identity::Name => true,
+                    Identity::SecretOrName => {
+                        share_a_secret(other, user) || !(has_secret(other) || has_secret(user))
+                    }
                     Identity::Secret => share_a_secret(other, user),
                 });
             let roles = same_user.into_iter().flat_map(|(_, user)| &user.roles).map(String::as_str);
@@ -253,6 +255,10 @@ impl PermissionChanges {
         self.other
             .push(format!("not restored for role '{role}': {permission}; grant it with 'kv role'"));
     }
+}
+
+fn has_secret(user: &User) -> bool {
+    user.password.is_some() || !user.tokens.is_empty()
 }
 
 fn share_a_secret(one: &User, other: &User) -> bool {
