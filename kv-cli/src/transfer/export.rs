@@ -30,12 +30,11 @@ pub(crate) fn export(
     if session.client.is_eventual() {
         // The check needs a majority, which the export must not wait for.
         let client = session.client.with_deadline(std::time::Duration::from_secs(1));
-        let warnings =
-            client.wait(kv_transfer::await_handoff(client.store(), Some(client.keyspace_id())));
-        warnings
-            .unwrap_or_default()
-            .iter()
-            .for_each(|warning| crate::output::warn(session, warning));
+        let check = kv_transfer::await_handoff(client.store(), Some(client.keyspace_id()));
+        let warnings = client.wait(check).unwrap_or_else(|error| {
+            vec![format!("the file may lack recent writes, because the replicas could not be compared: {error}")]
+        });
+        warnings.iter().for_each(|warning| crate::output::warn(session, warning));
     }
     if args.file.as_os_str() == "-" {
         return write_all((session, &snapshot), args, out, || {}).map(|_| ExitCode::Done);

@@ -120,22 +120,46 @@ fn a_leaving_node_hands_its_keys_over_and_a_dead_one_needs_force() {
     assert_eq!(settle(3).nodes.values().map(|it| it.keys).sum::<u64>(), 4_000);
 }
 
-#[test]
-fn a_backup_avoids_a_replica_with_a_full_disk_and_warns_of_it() {
-    const KEY_COUNT: usize = 100;
-    let mut cluster = Cluster::start(3);
-    cluster.kv("keyspace create loose --eventual --write 2").succeeds();
-    cluster.kv("--keyspace loose put first 1").succeeds();
-    cluster.stop(0);
-    let usual = cluster.command(0);
+fn restart_with_a_full_disk(cluster: &mut Cluster, at: usize) {
+    cluster.stop(at);
+    let usual = cluster.command(at);
     let mut arguments: Vec<&std::ffi::OsStr> = usual.get_args().collect();
     let option = arguments.iter().position(|it| *it == "--disk-reserve").unwrap();
     // The largest reserve is 1 TiB, which is more than the data directory has.
     arguments[option + 1] = "1048576".as_ref();
     let mut command = kv_tests::build::kv_node();
     command.args(arguments);
-    cluster.start_with(0, command);
-    wait::until("n1 responds", || cluster.client().status(&cluster.address(0)).ok());
+    cluster.start_with(at, command);
+    wait::until("a full disk", || cluster.status(at).filter(|status| status.is_full));
+}
+
+#[test]
+fn an_export_warns_if_the_other_replicas_are_down_or_all_are_full() {
+    let mut cluster = Cluster::start(3);
+    cluster.kv("keyspace create loose --eventual --write 2 --read 1").succeeds();
+    cluster.kv("--keyspace loose put first 1").succeeds();
+    let export = "--keyspace loose export all.jsonl --force";
+    wait::until("an export without a warning", || {
+        (!cluster.kv(export).succeeds().all().contains("may lack")).then_some(())
+    });
+
+    (0..3).for_each(|at| restart_with_a_full_disk(&mut cluster, at));
+    cluster.kv(export).succeeds().says("may lack recent writes");
+
+    cluster.stop(0);
+    cluster.start_with(0, cluster.command(0));
+    wait::until("n1 responds", || cluster.status(0));
+    (1..3).for_each(|at| cluster.kill(at));
+    cluster.kv(export).succeeds().says("may lack recent writes");
+}
+
+#[test]
+fn a_backup_avoids_a_replica_with_a_full_disk_and_warns_of_it() {
+    const KEY_COUNT: usize = 100;
+    let mut cluster = Cluster::start(3);
+    cluster.kv("keyspace create loose --eventual --write 2").succeeds();
+    cluster.kv("--keyspace loose put first 1").succeeds();
+    restart_with_a_full_disk(&mut cluster, 0);
     let puts: String = (1..KEY_COUNT).map(|number| format!("put {number} v\n")).collect();
     cluster.kv("--keyspace loose").input(&puts).succeeds();
     std::thread::scope(|scope| {

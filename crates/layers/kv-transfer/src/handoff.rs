@@ -9,6 +9,7 @@ use kv_task::{Handle, answer, catalog, join_all};
 use kv_types::cluster::Member;
 use kv_types::eventual::{Holdings, Reply};
 use kv_types::id::{KeyspaceId, NodeId};
+use kv_types::keyspace::{Keyspace, Setting};
 
 /// The longest wait. A backup with a warning is better than none.
 const WAIT_MAX: Duration = Duration::from_secs(10);
@@ -17,7 +18,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 const ANSWER_TIME_MAX: Duration = Duration::from_secs(1);
 
 /// Waits until the nodes that respond have received the writes that others hold for them (hinted handoff). Returns a
-/// warning for each keyspace in which that did not happen in time. `only` restricts it to one keyspace.
+/// warning for each keyspace whose copy may be incomplete. `only` restricts it to one keyspace.
 pub async fn await_handoff<S: Handle>(
     store: &S,
     only: Option<KeyspaceId>,
@@ -27,22 +28,57 @@ pub async fn await_handoff<S: Handle>(
     let catalog = catalog::keyspaces(store).await?.catalog;
     for keyspace in catalog.eventual().filter(|keyspace| only.is_none_or(|id| id == keyspace.id)) {
         let members: Vec<Member> = answer::map(store.call(Call::Map).await?).map.members;
-        while let Some(node) = lagging_node(store, &members, keyspace.id).await {
-            if store.now() >= deadline {
-                warnings.push(format!(
-                    "the file may lack recent writes to keyspace '{}', because {node} has not received them; check \
-                     its disk space and 'kv keyspace status'",
-                    keyspace.name
-                ));
-                break;
-            }
+        let mut answers = holdings(store, &members, keyspace.id).await;
+        while lagging_node(&answers).is_some() && store.now() < deadline {
             store.sleep(POLL_INTERVAL).await;
+            answers = holdings(store, &members, keyspace.id).await;
+        }
+        if let Some(reason) = reason_to_doubt(store, keyspace, &members, &answers).await {
+            warnings.push(format!(
+                "the file may lack recent writes to keyspace '{}', because {reason}; check 'kv cluster status' and 'kv \
+                 keyspace status'",
+                keyspace.name
+            ));
         }
     }
     Ok(warnings)
 }
 
-async fn lagging_node<S: Handle>(store: &S, members: &[Member], id: KeyspaceId) -> Option<NodeId> {
+async fn reason_to_doubt<S: Handle>(
+    store: &S,
+    keyspace: &Keyspace,
+    members: &[Member],
+    answers: &BTreeMap<NodeId, Holdings>,
+) -> Option<String> {
+    if let Some(node) = lagging_node(answers) {
+        return Some(format!("{node} has not received them"));
+    }
+    // An acknowledged write may be on no other nodes than these.
+    let silent_count = members.len() - answers.len();
+    if silent_count >= keyspace.count(Setting::Write) as usize {
+        return Some(format!("{silent_count} of {} nodes did not respond", members.len()));
+    }
+    // A full node may not have been able to record what the others missed. One replica with free space is enough,
+    // because scans prefer it.
+    let full_count = count_full_disks(store, members).await;
+    let replica_count = members.len().min(keyspace.count(Setting::Replicas) as usize);
+    (full_count > 0 && full_count + silent_count >= replica_count)
+        .then(|| format!("the disk is full on {full_count} of {} nodes", members.len()))
+}
+
+async fn count_full_disks<S: Handle>(store: &S, members: &[Member]) -> usize {
+    let store: &S = &store.with_time_limit(ANSWER_TIME_MAX);
+    let ask = |member: &Member| store.call(Call::Status { address: member.address.clone() });
+    let answers = join_all(members.iter().map(ask).collect()).await;
+    answers.into_iter().flatten().map(answer::status).filter(|status| status.is_full).count()
+}
+
+/// The answers of the members that respond.
+async fn holdings<S: Handle>(
+    store: &S,
+    members: &[Member],
+    id: KeyspaceId,
+) -> BTreeMap<NodeId, Holdings> {
     let store: &S = &store.with_time_limit(ANSWER_TIME_MAX);
     let ask = |member: &Member| {
         let (node, call) = (member.id, Call::Holdings(member.address.clone(), id));
@@ -54,7 +90,10 @@ async fn lagging_node<S: Handle>(store: &S, members: &[Member], id: KeyspaceId) 
         }
     };
     let answers = join_all(members.iter().map(ask).collect()).await;
-    let answers: BTreeMap<NodeId, Holdings> = answers.into_iter().flatten().collect();
+    answers.into_iter().flatten().collect()
+}
+
+fn lagging_node(answers: &BTreeMap<NodeId, Holdings>) -> Option<NodeId> {
     let mut hints = answers.values().flat_map(|holdings| &holdings.hints);
     hints.find(|(node, count)| **count > 0 && answers.contains_key(node)).map(|(node, _)| *node)
 }
