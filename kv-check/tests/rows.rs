@@ -92,6 +92,9 @@ fn a_row_that_could_be_misread_gets_no_verdict() {
     let long =
         get(r#","output":100000000000000000000001"#).replace(":1}", ":100000000000000000000002}");
     expect(&["-"], &long, 1, "VIOLATED");
+    let above_2_53 = get(r#","output":9007199254740993.0"#);
+    expect(&["-"], &above_2_53.replace(":1}", ":9007199254740992}"), 1, "VIOLATED");
+    expect(&["-"], &above_2_53.replace(":1}", ":9007199254740993}"), 0, "holds");
     expect(
         &["-"],
         &get(&format!(",\"output\":{}{}", "[".repeat(9_999), "]".repeat(9_999))),

@@ -32,11 +32,19 @@ fn nested(json: &str, depth: usize) -> serde_json::Result<String> {
             format!("{{{}}}", texts.join(","))
         }
         // Python writes 1.0 where Go and JavaScript write 1.
-        Some(b'-' | b'0'..=b'9') if json.contains(['.', 'e', 'E']) => {
-            (serde_json::from_str::<f64>(json)? + 0.0).to_string()
-        }
+        Some(b'-' | b'0'..=b'9') if json.contains(['.', 'e', 'E']) => match whole_part(json) {
+            Some(digits) => digits.to_owned(),
+            None => (serde_json::from_str::<f64>(json)? + 0.0).to_string(),
+        },
         _ => json.to_owned(),
     })
+}
+
+/// The integer in a number like `12.00`, which may have more digits than floating point. `-0.0` is left to the
+/// caller, which drops the sign.
+fn whole_part(number: &str) -> Option<&str> {
+    let (whole, fraction) = number.split_once('.')?;
+    (whole != "-0" && fraction.bytes().all(|digit| digit == b'0')).then_some(whole)
 }
 
 pub(super) fn quoted(text: &str) -> String {
