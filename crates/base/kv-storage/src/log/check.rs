@@ -34,9 +34,7 @@ pub(crate) struct LogCheck {
 /// # Errors
 /// The disk's, if it cannot even list or open the files.
 pub(crate) fn check(vfs: &dyn Vfs, incarnation: Incarnation) -> io::Result<LogCheck> {
-    let mutants = Mutants::NONE;
-    let options =
-        LogOptions { incarnation, segment_bytes: SEGMENT_BYTES, accept_damage: true, mutants };
+    let options = tolerant(incarnation);
     let mut segments = list_segments(vfs)?;
     let mut check = LogCheck { file_count: segments.len() as u64, ..LogCheck::default() };
     let mut is_first = true;
@@ -65,12 +63,15 @@ pub(crate) fn check(vfs: &dyn Vfs, incarnation: Incarnation) -> io::Result<LogCh
 /// a torn write, so fault injection must leave it alone.
 #[must_use]
 pub fn unconfirmed_tail(vfs: &dyn Vfs, incarnation: Incarnation) -> Option<(String, Range<u64>)> {
-    let mutants = Mutants::NONE;
-    let options =
-        LogOptions { incarnation, segment_bytes: SEGMENT_BYTES, accept_damage: true, mutants };
-    let found: Scan = scan(vfs, options).ok()?;
+    let found: Scan = scan(vfs, tolerant(incarnation)).ok()?;
     let last = found.segments.back()?;
     Some((segment_name(last.number), last.end - found.unproven.len() as u64..last.end))
+}
+
+/// Options with which a scan reports corruption rather than failing.
+fn tolerant(incarnation: Incarnation) -> LogOptions {
+    let mutants = Mutants::NONE;
+    LogOptions { incarnation, segment_bytes: SEGMENT_BYTES, accept_damage: true, mutants }
 }
 
 impl LogCheck {
