@@ -93,6 +93,11 @@ run_lanes() {
     run_lane last
 }
 
+# Some CI services keep only the end of the output.
+print_panics() {
+    grep --after-context=3 --max-count=3 --no-group-separator 'panicked at' "$results/$1.log" | cut -c 1-400 || true
+}
+
 summarize() {
     local name verdict wall cpu at failed=() outdated=()
     printf '\n%-22s %7s %7s  %s\n' step 'wall s' 'CPU s' result
@@ -108,6 +113,7 @@ summarize() {
     printf '%-22s %7s\n' total "$SECONDS"
     ((${#outdated[@]} == 0)) || echo "WARNING: the code may have changed since these steps passed: ${outdated[*]}"
     ((${#failed[@]} == 0)) || {
+        for name in "${failed[@]}"; do print_panics "$name"; done
         echo "The logs are in $results, and the paths in them are relative to $PWD."
         echo "To run the failed steps again: .ci/$script ${failed[*]}"
         return 1
