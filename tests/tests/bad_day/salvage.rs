@@ -96,7 +96,7 @@ fn one_directory_of_three_gives_all_types_and_keyspaces_and_whole_transactions()
     lost.kv("--stop-on-error --quorum 2 --timeout 30").input(script).succeeds();
     let export = |cluster: &Cluster| {
         ["default", "shop", "visits"]
-            .map(|it| cluster.kv(&format!("--keyspace {it} export")).succeeds().all())
+            .map(|it| cluster.kv(&format!("--keyspace {it} export")).succeeds().stdout)
     };
     let before = export(&lost);
     prepare(&lost, ["c1", "c2"], true);

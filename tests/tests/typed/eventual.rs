@@ -149,7 +149,12 @@ fn an_export_warns_if_the_other_replicas_are_down_or_all_are_full() {
     cluster.stop(0);
     cluster.start_with(0, cluster.command(0));
     wait::until("n1 responds", || cluster.status(0));
-    (1..3).for_each(|at| cluster.kill(at));
+    // Fewer than W nodes may have been the only ones to take a write with `--quorum 1`.
+    cluster.kill(2);
+    wait::until("a warning about the node", || {
+        cluster.kv(export).succeeds().all().contains("1 of 3 nodes did not respond").then_some(())
+    });
+    cluster.kill(1);
     cluster.kv(export).succeeds().says("may lack recent writes");
 }
 

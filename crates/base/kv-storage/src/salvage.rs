@@ -10,7 +10,7 @@ use std::sync::Arc;
 use kv_types::access::{Access, AccessView};
 use kv_types::cluster::ClusterMap;
 use kv_types::cluster_time::ClusterTime;
-use kv_types::eventual::{Cell, Reply, Request, Served, Subject, Ticket};
+use kv_types::eventual::{Cell, Holdings, Reply, Request, Served, Subject, Ticket};
 use kv_types::id::{LogId, LogIndex, RequestHandle, SessionId, ShardId, Timestamp};
 use kv_types::index::{Schema, SchemaView};
 use kv_types::keyspace::{Catalog, KeyspaceChange, Keyspaces};
@@ -234,6 +234,8 @@ impl Salvage {
     fn answer_eventual(&mut self, request: Request) -> Result<ClientReply, Box<ClientReply>> {
         let reply: Reply = match request {
             Request::Catalog => Reply::Catalog(Arc::clone(&self.catalog)),
+            // There is no other replica to wait for, and the operator has been told that keys may be missing.
+            Request::Holdings(_) => Reply::Holdings(Holdings::default()),
             Request::Work { subject: Subject::Key { key, action, .. }, .. }
                 if !action.is_update() =>
             {

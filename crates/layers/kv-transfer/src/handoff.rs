@@ -53,16 +53,16 @@ async fn reason_to_doubt<S: Handle>(
     if let Some(node) = lagging_node(answers) {
         return Some(format!("{node} has not received them"));
     }
-    // An acknowledged write may be on no other nodes than these.
+    // A write may be on one node only, whatever W is now: a client can lower the quorum, and W can change.
     let silent_count = members.len() - answers.len();
-    if silent_count >= keyspace.count(Setting::Write) as usize {
+    if silent_count > 0 {
         return Some(format!("{silent_count} of {} nodes did not respond", members.len()));
     }
     // A full node may not have been able to record what the others missed. One replica with free space is enough,
     // because scans prefer it.
     let full_count = count_full_disks(store, members).await;
     let replica_count = members.len().min(keyspace.count(Setting::Replicas) as usize);
-    (full_count > 0 && full_count + silent_count >= replica_count)
+    (full_count >= replica_count)
         .then(|| format!("the disk is full on {full_count} of {} nodes", members.len()))
 }
 
