@@ -133,7 +133,7 @@ fn a_full_restore_does_not_let_in_another_user_of_the_same_name() {
     }
     source.as_root("kv put salary 100; kv backup all.kvb");
     let restore = format!("kv restore {} --user root", source.path("all.kvb").display());
-    fails(target.script(&restore), "user 'ann' could read keys");
+    fails(target.script(&restore), "the earlier user of that name has other credentials");
     target.as_root("kv user remove ann");
     target.script(&restore).succeeds();
 }

@@ -141,8 +141,14 @@ impl PermissionChanges {
             let before = readable_prefixes(origin.access, roles.chain([ANONYMOUS]), origin.name);
             let after = readable_prefixes(current, user.roles.iter().map(String::as_str), target);
             if after.iter().any(|new| !before.iter().any(|old| new.starts_with(old))) {
+                let has_namesake = same_user.is_none() && origin.access.named(&user.name).is_some();
+                let reason = if has_namesake {
+                    " (the earlier user of that name has other credentials)"
+                } else {
+                    ""
+                };
                 self.wider.push(format!(
-                    "user '{}' could read keys of keyspace '{}' that they could not read before",
+                    "user '{}' could read keys of keyspace '{}' that they could not read before{reason}",
                     user.name, origin.name
                 ));
             }
