@@ -92,9 +92,11 @@ fn a_row_that_could_be_misread_gets_no_verdict() {
     let long =
         get(r#","output":100000000000000000000001"#).replace(":1}", ":100000000000000000000002}");
     expect(&["-"], &long, 1, "VIOLATED");
-    let above_2_53 = get(r#","output":9007199254740993.0"#);
-    expect(&["-"], &above_2_53.replace(":1}", ":9007199254740992}"), 1, "VIOLATED");
-    expect(&["-"], &above_2_53.replace(":1}", ":9007199254740993}"), 0, "holds");
+    for spelling in ["9007199254740993.0", "9.007199254740993e15", "0.090071992547409930E+17"] {
+        let read = get(&format!(r#","output":{spelling}"#));
+        expect(&["-"], &read.replace(":1}", ":9007199254740992}"), 1, "VIOLATED");
+        expect(&["-"], &read.replace(":1}", ":9007199254740993}"), 0, "holds");
+    }
     expect(
         &["-"],
         &get(&format!(",\"output\":{}{}", "[".repeat(9_999), "]".repeat(9_999))),

@@ -32,19 +32,26 @@ fn nested(json: &str, depth: usize) -> serde_json::Result<String> {
             format!("{{{}}}", texts.join(","))
         }
         // Python writes 1.0 where Go and JavaScript write 1.
-        Some(b'-' | b'0'..=b'9') if json.contains(['.', 'e', 'E']) => match whole_part(json) {
-            Some(digits) => digits.to_owned(),
-            None => (serde_json::from_str::<f64>(json)? + 0.0).to_string(),
-        },
+        Some(b'-' | b'0'..=b'9') if json.contains(['.', 'e', 'E']) => {
+            // This also rejects an exponent that would need too many zeros.
+            let rounded: f64 = serde_json::from_str(json)?;
+            let exact = if rounded == 0.0 { None } else { exact_integer(json) };
+            exact.unwrap_or_else(|| (rounded + 0.0).to_string())
+        }
         _ => json.to_owned(),
     })
 }
 
-/// The integer in a number like `12.00`, which may have more digits than floating point. `-0.0` is left to the
-/// caller, which drops the sign.
-fn whole_part(number: &str) -> Option<&str> {
-    let (whole, fraction) = number.split_once('.')?;
-    (whole != "-0" && fraction.bytes().all(|digit| digit == b'0')).then_some(whole)
+/// The digits of a number like `12.0` or `1.2e1`, which may be more than floating point holds. `None` for a fraction.
+fn exact_integer(number: &str) -> Option<String> {
+    let (sign, number) = number.strip_prefix('-').map_or(("", number), |rest| ("-", rest));
+    let (mantissa, exponent) = number.split_once(['e', 'E']).unwrap_or((number, "0"));
+    let (whole, fraction) = mantissa.split_once('.').unwrap_or((mantissa, ""));
+    let all_digits = format!("{whole}{fraction}");
+    let digits = all_digits.trim_end_matches('0');
+    let point = whole.len().checked_add_signed(exponent.parse().ok()?)?;
+    let zeros = "0".repeat(point.checked_sub(digits.len())?);
+    Some(format!("{sign}{}{zeros}", digits.trim_start_matches('0')))
 }
 
 pub(super) fn quoted(text: &str) -> String {
