@@ -166,7 +166,17 @@ impl World {
         self.watermarks.extend(known);
         assert_eq!(metadata(index), if durable.is_empty() { metadata(0) } else { durable });
         replay(&mut self.tree, &self.history, index);
-        assert!(self.tree.stats().level_bytes.iter().sum::<u64>() < 1 << 20);
+        self.check_space();
+    }
+
+    /// Crashes are so frequent here that a long compaction may never end. The space must come back once it may.
+    fn check_space(&mut self) {
+        const BYTES_MAX: u64 = 256 * 1024;
+        let bytes = |tree: &Tree| tree.stats().level_bytes.iter().sum::<u64>();
+        if bytes(&self.tree) >= BYTES_MAX {
+            settle(&mut self.tree).unwrap();
+        }
+        assert!(bytes(&self.tree) < BYTES_MAX, "{:?}", self.tree.stats().level_bytes);
     }
 }
 
