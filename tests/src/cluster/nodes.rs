@@ -25,7 +25,9 @@ impl Cluster {
 
     /// The command that starts a node with `--join`.
     pub fn joining_command(&self, at: usize) -> Command {
-        let seeds: Vec<_> = (0..self.settings.node_count).map(|seed| self.address(seed)).collect();
+        // The first nodes may all have been removed.
+        let seeds: Vec<_> =
+            (0..self.settings.node_count.max(at)).map(|seed| self.address(seed)).collect();
         let mut command = self.waiting_command(at);
         command.args(["--join", &seeds.join(",")]);
         command
