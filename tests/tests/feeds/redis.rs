@@ -85,6 +85,12 @@ fn notifications_equal_those_of_redis_but_for_the_listed_differences() {
             let before: [Reply; 2] = content(&mut sides[0]);
             let [(their_reply, mut theirs), (our_reply, ours)] =
                 sides.each_mut().map(|side| side.run(&command));
+            if command[0] == "INCRBYFLOAT" && their_reply != our_reply {
+                // Redis calculates with more digits, and later commands must start from the same value.
+                for side in &mut sides {
+                    side.run(&["SET", key, "1"].map(String::from));
+                }
+            }
             theirs.retain(|key, events| {
                 let is_copy: bool = events[0].ends_with("_to") && !ours.contains_key(key);
                 !is_copy || sides[0].writer.call(&["XLEN", key]) != Reply::Int(0)

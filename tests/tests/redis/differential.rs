@@ -86,6 +86,13 @@ fn is_known(command: &[String], theirs: &Reply, ours: &Reply) -> bool {
         // Before Redis 7.2, a read that finds no entry does not create its consumer.
         ("XINFO", ..) => without_consumer_counts(theirs) == without_consumer_counts(ours),
         ("XGROUP", Reply::Int(1), Reply::Int(0)) => command[1] == "CREATECONSUMER",
+        // With COUNT, Redis sorts only in part, and takes any of the members that are at the same coordinates.
+        ("GEOSEARCH", Reply::Array(a), Reply::Array(b)) => {
+            let is_tie = |pair: (&Reply, &Reply)| matches!(pair, (Reply::Array(a), Reply::Array(b)) if a[1..] == b[1..]);
+            ["COUNT", "WITHCOORD"].iter().all(|word| command.iter().any(|it| it == word))
+                && a.len() == b.len()
+                && a.iter().zip(b).all(is_tie)
+        }
         // No score is a negative zero here.
         (name, ..) if name.contains('Z') => {
             format!("{theirs:?}").replace("\"-0\"", "\"0\"") == format!("{ours:?}")

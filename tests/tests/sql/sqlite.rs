@@ -3,7 +3,8 @@
 //!
 //! A second run has a primary key, a unique index and a boolean.
 //!
-//! The generator keeps to what SQL decides: a limit has a total order, and sums of floats are exact.
+//! The generator keeps to what SQL decides: a limit has a total order, sums of floats are exact, and no
+//! digits are appended to an exponent, because an overflow is NULL here and infinite in SQLite.
 
 use std::fmt::Write as _;
 use std::process::Command;
@@ -127,7 +128,7 @@ const NUMBERS: &str = "{N} + {N}; {N} - {N}; {N} * {N}; {N} / {N}; ({N} + {N}); 
     CASE {T} WHEN {t} THEN {N} ELSE {N} END";
 const STRINGS: &str = "{T} || {T}; (i || f); upper({T}); lower({T}); substr({T}, {s}); substr({T}, {s}, {s}); \
     trim({T}); ltrim({T}, 'aä'); rtrim({T}, {t}); replace({T}, 'a', {T}); ifnull({T}, {T}); iif({B}, {T}, {T}); \
-    typeof({N}); max({T}, {T}); CAST(f / 7 AS TEXT); CAST(f * 1e20 AS TEXT)";
+    typeof({N}); max({T}, {T}); CAST(f / 7 AS TEXT); (CAST(f * 1e20 AS TEXT) || 'x')";
 const AGGREGATES: &str = "count(*); count({N}); count(DISTINCT {T}); count(DISTINCT coalesce(f, i)); sum(i); \
     sum(f * i); sum(DISTINCT i); avg(f); avg(i); min({T}); max({T}); max(j); min(f); sum(coalesce(f, i)) + count(*)";
 const QUERIES: &str = "SELECT * FROM $ {W}; SELECT x.*, x.i FROM $ x {W}; SELECT key, {N}, {T} FROM $ {W}; \
