@@ -49,6 +49,8 @@ async fn with_fred(url: &str) -> Result<(), fred::error::Error> {
     subscriber.init().await?;
     let mut messages = subscriber.message_rx();
     subscriber.subscribe("news").await?;
+    // fred does not wait for the reply to SUBSCRIBE.
+    subscriber.ping::<Value>(None).await?;
     assert_eq!(client.publish::<i64, _, _>("news", "hello").await?, 1);
     assert_eq!(messages.recv().await.ok().and_then(|it| it.value.as_string()).as_deref(), Some("hello"));
     client.quit().await
