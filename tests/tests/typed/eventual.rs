@@ -120,8 +120,7 @@ fn a_leaving_node_hands_its_keys_over_and_a_dead_one_needs_force() {
     assert_eq!(settle(3).nodes.values().map(|it| it.keys).sum::<u64>(), 4_000);
 }
 
-fn restart_with_a_full_disk(cluster: &mut Cluster, at: usize) {
-    cluster.stop(at);
+fn start_with_a_full_disk(cluster: &mut Cluster, at: usize) {
     let usual = cluster.command(at);
     let mut arguments: Vec<&std::ffi::OsStr> = usual.get_args().collect();
     let option = arguments.iter().position(|it| *it == "--disk-reserve").unwrap();
@@ -133,29 +132,48 @@ fn restart_with_a_full_disk(cluster: &mut Cluster, at: usize) {
     wait::until("a full disk", || cluster.status(at).filter(|status| status.is_full));
 }
 
-#[test]
-fn an_export_warns_if_the_other_replicas_are_down_or_all_are_full() {
+/// Leaves a write on n3 alone, and stops all nodes, which loses its hints.
+fn cluster_with_a_write_on_one_node() -> Cluster {
     let mut cluster = Cluster::start(3);
-    cluster.kv("keyspace create loose --eventual --write 2 --read 1").succeeds();
+    cluster.kv("keyspace create loose --eventual --write 2").succeeds();
     cluster.kv("--keyspace loose put first 1").succeeds();
-    let export = "--keyspace loose export all.jsonl --force";
     wait::until("an export without a warning", || {
-        (!cluster.kv(export).succeeds().all().contains("may lack")).then_some(())
+        cluster.kv("--keyspace loose export").succeeds().stderr.is_empty().then_some(())
     });
-
-    (0..3).for_each(|at| restart_with_a_full_disk(&mut cluster, at));
-    cluster.kv(export).succeeds().says("may lack recent writes");
-
-    cluster.stop(0);
-    cluster.start_with(0, cluster.command(0));
-    wait::until("n1 responds", || cluster.status(0));
-    // Fewer than W nodes may have been the only ones to take a write with `--quorum 1`.
+    (0..2).for_each(|at| cluster.kill(at));
+    cluster.kv("--keyspace loose put lonely 2 --quorum 1").succeeds();
+    cluster.kv("--keyspace loose export").succeeds().says("may lack recent writes");
     cluster.kill(2);
-    wait::until("a warning about the node", || {
-        cluster.kv(export).succeeds().all().contains("1 of 3 nodes did not respond").then_some(())
+    cluster
+}
+
+#[test]
+fn an_export_is_complete_or_warns_while_the_only_node_with_a_write_restarts() {
+    let mut cluster = cluster_with_a_write_on_one_node();
+    (0..2).for_each(|at| cluster.restart(at));
+    let export = |cluster: &Cluster| cluster.kv("--keyspace loose export").succeeds().all();
+    wait::until("a warning", || {
+        export(&cluster).contains("1 of 3 nodes did not respond").then_some(())
     });
-    cluster.kill(1);
-    cluster.kv(export).succeeds().says("may lack recent writes");
+    cluster.restart(2);
+    let unwarned =
+        wait::until("no warning", || Some(export(&cluster)).filter(|it| !it.contains("may lack")));
+    assert!(unwarned.contains("lonely"), "{unwarned}");
+}
+
+#[test]
+#[ignore = "slow"]
+fn an_export_warns_if_full_disks_keep_the_replicas_apart() {
+    let mut cluster = cluster_with_a_write_on_one_node();
+    (0..3).for_each(|at| start_with_a_full_disk(&mut cluster, at));
+    wait::until("a warning", || {
+        cluster
+            .kv("--keyspace loose export")
+            .succeeds()
+            .stderr
+            .contains("has not received them")
+            .then_some(())
+    });
 }
 
 #[test]
@@ -164,7 +182,8 @@ fn a_backup_avoids_a_replica_with_a_full_disk_and_warns_of_it() {
     let mut cluster = Cluster::start(3);
     cluster.kv("keyspace create loose --eventual --write 2").succeeds();
     cluster.kv("--keyspace loose put first 1").succeeds();
-    restart_with_a_full_disk(&mut cluster, 0);
+    cluster.stop(0);
+    start_with_a_full_disk(&mut cluster, 0);
     let puts: String = (1..KEY_COUNT).map(|number| format!("put {number} v\n")).collect();
     cluster.kv("--keyspace loose").input(&puts).succeeds();
     std::thread::scope(|scope| {

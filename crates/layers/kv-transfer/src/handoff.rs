@@ -9,7 +9,6 @@ use kv_task::{Handle, answer, catalog, join_all};
 use kv_types::cluster::Member;
 use kv_types::eventual::{Holdings, Reply};
 use kv_types::id::{KeyspaceId, NodeId};
-use kv_types::keyspace::{Keyspace, Setting};
 
 /// The longest wait. A backup with a warning is better than none.
 const WAIT_MAX: Duration = Duration::from_secs(10);
@@ -33,7 +32,7 @@ pub async fn await_handoff<S: Handle>(
             store.sleep(POLL_INTERVAL).await;
             answers = holdings(store, &members, keyspace.id).await;
         }
-        if let Some(reason) = reason_to_doubt(store, keyspace, &members, &answers).await {
+        if let Some(reason) = reason_to_doubt(&members, &answers) {
             warnings.push(format!(
                 "the file may lack recent writes to keyspace '{}', because {reason}; check 'kv cluster status' and 'kv \
                  keyspace status'",
@@ -44,33 +43,13 @@ pub async fn await_handoff<S: Handle>(
     Ok(warnings)
 }
 
-async fn reason_to_doubt<S: Handle>(
-    store: &S,
-    keyspace: &Keyspace,
-    members: &[Member],
-    answers: &BTreeMap<NodeId, Holdings>,
-) -> Option<String> {
+fn reason_to_doubt(members: &[Member], answers: &BTreeMap<NodeId, Holdings>) -> Option<String> {
     if let Some(node) = lagging_node(answers) {
         return Some(format!("{node} has not received them"));
     }
     // A write may be on one node only, whatever W is now: a client can lower the quorum, and W can change.
     let silent_count = members.len() - answers.len();
-    if silent_count > 0 {
-        return Some(format!("{silent_count} of {} nodes did not respond", members.len()));
-    }
-    // A full node may not have been able to record what the others missed. One replica with free space is enough,
-    // because scans prefer it.
-    let full_count = count_full_disks(store, members).await;
-    let replica_count = members.len().min(keyspace.count(Setting::Replicas) as usize);
-    (full_count >= replica_count)
-        .then(|| format!("the disk is full on {full_count} of {} nodes", members.len()))
-}
-
-async fn count_full_disks<S: Handle>(store: &S, members: &[Member]) -> usize {
-    let store: &S = &store.with_time_limit(ANSWER_TIME_MAX);
-    let ask = |member: &Member| store.call(Call::Status { address: member.address.clone() });
-    let answers = join_all(members.iter().map(ask).collect()).await;
-    answers.into_iter().flatten().map(answer::status).filter(|status| status.is_full).count()
+    (silent_count > 0).then(|| format!("{silent_count} of {} nodes did not respond", members.len()))
 }
 
 /// The answers of the members that respond.

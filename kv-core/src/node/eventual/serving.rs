@@ -143,13 +143,13 @@ impl Eventual {
     ) {
         let first = |id: u32| Key { keyspace: KeyspaceId(id), bytes: Bytes::new() };
         let hints = self.peers.iter().map(|(node, it)| {
-            (*node, it.hints.keys().range(first(id.0)..first(id.0 + 1)).count() as u64)
+            let count = it.hints.keys().range(first(id.0)..first(id.0 + 1)).count() as u64;
+            // A restart loses the hints, so until a repair pass has ended, the peer may lack any key.
+            let may_lack_keys = !it.has_filled && !buckets.is_empty();
+            (*node, count.max(may_lack_keys.into()))
         });
-        self.answer_eventual(
-            core,
-            handle,
-            Reply::Holdings(Holdings { buckets, hints: hints.collect() }),
-        );
+        let hints = hints.collect();
+        self.answer_eventual(core, handle, Reply::Holdings(Holdings { buckets, hints }));
     }
 
     /// The reachable hosts that have not been through a pass with this process under this ring, or since it refused
