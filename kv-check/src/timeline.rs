@@ -51,10 +51,10 @@ impl Time {
 }
 
 fn decimal(text: &str) -> Option<i128> {
-    if text.contains(['e', 'E']) {
-        return decimal(&format!("{:.9}", text.parse::<f64>().ok()?));
-    }
     let (sign, digits) = text.strip_prefix('-').map_or((1, text), |digits| (-1, digits));
+    if let Some((mantissa, exponent)) = digits.split_once(['e', 'E']) {
+        return Some(sign * decimal(&without_exponent(mantissa, exponent.parse().ok()?)?)?);
+    }
     let (whole, fraction) = digits.split_once('.').unwrap_or((digits, ""));
     if !fraction.bytes().all(|byte| byte.is_ascii_digit()) {
         return None;
@@ -62,6 +62,20 @@ fn decimal(text: &str) -> Option<i128> {
     let whole: u64 = whole.parse().ok()?;
     let fraction: i128 = format!("{fraction:0<9.9}").parse().ok()?;
     Some(sign * (i128::from(whole) * BILLION + fraction))
+}
+
+/// Moves the decimal point. Floating point would round times in nanoseconds to ties, which hide violations.
+fn without_exponent(mantissa: &str, exponent: i8) -> Option<String> {
+    let (whole, fraction) = mantissa.split_once('.').unwrap_or((mantissa, ""));
+    let digits = format!("{whole}{fraction}");
+    if digits.is_empty() || !digits.bytes().all(|byte| byte.is_ascii_digit()) {
+        return None;
+    }
+    let zeros = "0".repeat(usize::from(exponent.unsigned_abs()) + 1);
+    let point = (zeros.len() + whole.len()).checked_add_signed(exponent.into())?;
+    let mut padded = format!("{zeros}{digits}{zeros}");
+    padded.insert(point, '.');
+    Some(padded)
 }
 
 /// A fault, between two positions of events.

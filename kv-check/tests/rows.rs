@@ -92,6 +92,10 @@ fn a_row_that_could_be_misread_gets_no_verdict() {
     let long =
         get(r#","output":100000000000000000000001"#).replace(":1}", ":100000000000000000000002}");
     expect(&["-"], &long, 1, "VIOLATED");
+    expect(&["-"], &get(r#","output":0"#).replace(":1}", ":-0}"), 0, "holds");
+    let nanoseconds = "a,1.700000000000000001e18,1.700000000000000002e18,k,put,1,,\n\
+                       b,1.700000000000000003e18,17000000000000000040e-1,k,get,,,";
+    expect_rows(nanoseconds, 1, "VIOLATED");
     for spelling in ["9007199254740993.0", "9.007199254740993e15", "0.090071992547409930E+17"] {
         let read = get(&format!(r#","output":{spelling}"#));
         expect(&["-"], &read.replace(":1}", ":9007199254740992}"), 1, "VIOLATED");

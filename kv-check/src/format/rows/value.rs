@@ -38,6 +38,7 @@ fn nested(json: &str, depth: usize) -> serde_json::Result<String> {
             let exact = if rounded == 0.0 { None } else { exact_integer(json) };
             exact.unwrap_or_else(|| (rounded + 0.0).to_string())
         }
+        _ if json == "-0" => "0".to_owned(),
         _ => json.to_owned(),
     })
 }
