@@ -88,7 +88,10 @@ fn is_known(command: &[String], theirs: &Reply, ours: &Reply) -> bool {
         ("XGROUP", Reply::Int(1), Reply::Int(0)) => command[1] == "CREATECONSUMER",
         // With COUNT, Redis sorts only in part, and takes any of the members that are at the same coordinates.
         ("GEOSEARCH", Reply::Array(a), Reply::Array(b)) => {
-            let is_tie = |pair: (&Reply, &Reply)| matches!(pair, (Reply::Array(a), Reply::Array(b)) if a[1..] == b[1..]);
+            let is_tie = |pair: (&Reply, &Reply)| match pair {
+                (Reply::Array(a), Reply::Array(b)) => a[1..] == b[1..],
+                _ => false,
+            };
             ["COUNT", "WITHCOORD"].iter().all(|word| command.iter().any(|it| it == word))
                 && a.len() == b.len()
                 && a.iter().zip(b).all(is_tie)
