@@ -226,7 +226,8 @@ pub struct Served {
 pub struct Holdings {
     /// The sums of its buckets that are not empty.
     pub buckets: BTreeMap<u16, Sum>,
-    /// The number of keys that it remembers to push, for each home that has missed writes.
+    /// For each peer, the number of keys that are queued for it. If this node has keys, the number is at least 1 until
+    /// a repair pass with that peer has finished.
     pub hints: BTreeMap<NodeId, u64>,
 }
 
