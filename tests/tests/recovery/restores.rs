@@ -154,6 +154,8 @@ fn a_standby_rejects_writes_and_is_promoted_without_source_or_backups() {
     followers[0] = follow(&standby, backups.path());
     wait::until("the standby has that key", || export(&standby, "--keyspace carts").find("cart"));
 
+    let keyspaces = || abandoned.kv("keyspace list").succeeds().stdout;
+    wait::until("the other standby has the keyspace", || keyspaces().find("db7"));
     abandoned.kv("restore --abandon").succeeds().says("db1, db7, default");
     assert!(followers[1].wait().success());
     abandoned.kv("put own 1").succeeds();
