@@ -22,10 +22,14 @@
 //!
 //! A leader sends one append at a time to a follower with a full disk. If the follower ignores
 //! committed entries, the leader waits longer than usual before it offers them again.
+//!
+//! A follower that is behind is offered its oldest missing entries, which are committed even if newer
+//! ones wait for it. The leader then withholds its commit index, so that the follower sees that it is
+//! needed. That is safe, because an append that was delayed has an old commit index too.
 
 use alloc::collections::BTreeSet;
 
-use super::progress::PATIENCE_HEARTBEATS;
+use super::progress::{PATIENCE_HEARTBEATS, Progress};
 use super::{Group, State};
 use crate::id::{LogId, LogIndex, NodeId};
 use crate::time::Instant;
@@ -67,9 +71,9 @@ impl Disks {
     }
 
     /// The number of heartbeats without an answer after which an append to `peer` is taken for
-    /// lost; `next` is the first entry behind that append.
-    pub(super) fn patience(&self, peer: NodeId, next: LogIndex, commit: LogIndex) -> u32 {
-        let is_left = self.is_full(peer) && next.prev() <= commit;
+    /// lost.
+    pub(super) fn patience(&self, peer: NodeId, progress: &Progress, commit: LogIndex) -> u32 {
+        let is_left = self.is_full(peer) && !progress.is_awaited(commit);
         if is_left { FULL_PATIENCE_HEARTBEATS } else { PATIENCE_HEARTBEATS }
     }
 }

@@ -66,6 +66,8 @@ pub(super) struct Progress {
     pub(super) in_flight: SmallVec<[InFlight; 1]>,
     /// Bytes of their entries.
     in_flight_bytes: usize,
+    /// The leader's last entry when it sent the latest append; 0 once an append is acknowledged.
+    pub(super) last_when_sent: LogIndex,
     /// The last time at which an append was sent into an empty window, or an acknowledgement came.
     pub(super) moved_at: Instant,
     /// The last time at which the follower answered as a follower in this term.
@@ -88,6 +90,7 @@ impl Progress {
             held_by_all: LogIndex(0),
             in_flight: SmallVec::new(),
             in_flight_bytes: 0,
+            last_when_sent: LogIndex(0),
             moved_at: now,
             contact: now,
             life: 0,
@@ -123,6 +126,11 @@ impl Progress {
             && self.in_flight_bytes < IN_FLIGHT_BYTES_MAX
     }
 
+    /// Returns whether entries have remained uncommitted since an append that has no answer.
+    pub(super) fn is_awaited(&self, commit: LogIndex) -> bool {
+        commit < self.last_when_sent
+    }
+
     pub(super) fn on_sent(&mut self, last: LogIndex, bytes: usize, now: Instant) {
         if self.in_flight.is_empty() {
             self.moved_at = now;
@@ -148,6 +156,7 @@ impl Progress {
         {
             self.in_flight_bytes -= front.bytes;
             self.in_flight.remove(0);
+            self.last_when_sent = LogIndex(0);
         }
         self.mode = Mode::Replicate;
         self.moved_at = now;

@@ -50,7 +50,7 @@ impl Group {
                     }
                 }
                 Mode::Replicate => {
-                    let patience = self.disks.patience(*peer, progress.next, commit);
+                    let patience = self.disks.patience(*peer, progress, commit);
                     if now
                         >= progress.moved_at + delay(*peer).min(silence).max(heartbeat * patience)
                     {
@@ -141,6 +141,7 @@ impl Group {
                     };
                     if let Some(progress) = self.progress_mut(peer) {
                         progress.on_sent(sent, bytes, now);
+                        progress.last_when_sent = last;
                     }
                 }
                 Mode::Probe { .. } | Mode::Replicate | Mode::Snapshot => return,
@@ -152,10 +153,15 @@ impl Group {
     /// of its last entry and the bytes of all its entries. If the log does not reach back far
     /// enough, the follower needs a snapshot, and nothing is sent.
     fn send_append(&mut self, peer: NodeId, to: LogIndex) -> Option<(LogIndex, usize)> {
-        let commit = self.hard_state.commit;
+        let mut commit = self.hard_state.commit;
         let term = self.hard_state.term;
-        let from = self.progress(peer)?.next;
+        let progress = self.progress(peer)?;
+        let from = progress.next;
         let index = from.prev();
+        // Otherwise it would keep ignoring the entries; see `disks`.
+        if self.disks.is_full(peer) && progress.is_awaited(commit) {
+            commit = commit.min(index);
+        }
         let Some(prev_term) = self.log.term_at(index) else {
             self.progress_mut(peer)?.need_snapshot();
             return None;

@@ -230,6 +230,30 @@ fn scarce_follower_takes_what_a_majority_needs_it_for() {
     assert!(cluster.call(put_of_shard("4")).is_ok());
 }
 
+/// The first entries that it lacks are committed, so they do not show that it is needed.
+#[test]
+fn scarce_follower_that_is_behind_catches_up_when_a_majority_needs_it() {
+    // The larger backlog takes several appends.
+    for value_bytes in [1, 100_000] {
+        for (lost, survivor) in [(TWO, ONE), (ONE, TWO)] {
+            let mut cluster = led_by(ONE);
+            set_full(&mut cluster, THREE, true);
+            set_scarce(&mut cluster, THREE, true);
+            cluster.run(Duration::from_millis(200));
+            for _ in 0..6 {
+                assert!(cluster.call(put_of_shard(&"v".repeat(value_bytes))).is_ok());
+            }
+            cluster.run(Duration::from_secs(2));
+            assert!(cluster.stored_log(THREE, SHARD).1 < cluster.stored_log(ONE, SHARD).1);
+            kill(&mut cluster, lost);
+            cluster.run(Duration::from_secs(4));
+            let deleted = cluster.call(delete());
+            assert!(deleted.is_ok(), "{value_bytes} bytes without {lost}: {deleted:?}");
+            assert_eq!(cluster.stored_log(THREE, SHARD).1, cluster.stored_log(survivor, SHARD).1);
+        }
+    }
+}
+
 #[test]
 fn damaged_node_has_others_lead_at_once() {
     let mut cluster = led_by(ONE);
