@@ -53,6 +53,30 @@ fn nodes_that_wait_for_a_single_founder_get_three_replicas() {
 
 #[test]
 #[ignore = "slow"]
+fn a_lost_disk_is_replaced_unless_it_had_the_only_replica_of_eventual_keys() {
+    let mut cluster = Cluster::builder(3).prepare();
+    (0..3).for_each(|at| start(&mut cluster, at));
+    cluster.kv("keyspace create carts --eventual --write 3 --timeout 60").succeeds();
+    cluster.kv("--keyspace carts put ann milk --timeout 60").succeeds();
+    let lose_disk = |cluster: &mut Cluster, at: usize| {
+        cluster.kill(at);
+        fs::remove_dir_all(cluster.data_dir(at)).unwrap();
+        start(cluster, at);
+    };
+    lose_disk(&mut cluster, 1);
+    wait_for_members(&cluster, &[1, 3, 4]);
+    cluster.kv("--keyspace carts get ann --quorum 3").succeeds().prints("milk\n");
+
+    cluster.kv("keyspace create cache --eventual --replicas 1").succeeds();
+    lose_disk(&mut cluster, 2);
+    wait::until("the advice", || cluster.node(2).log().find("kv cluster replace-node 3 5 --force"));
+    assert!(cluster.client().map().unwrap().map.is_active(kv_core::id::NodeId(3)));
+    cluster.kv("cluster replace-node 3 5 --force").succeeds();
+    wait_for_members(&cluster, &[1, 4, 5]);
+}
+
+#[test]
+#[ignore = "slow"]
 fn one_command_line_founds_joins_restarts_and_replaces() {
     let mut cluster = Cluster::builder(4).prepare();
     (0..4).for_each(|at| start(&mut cluster, at));

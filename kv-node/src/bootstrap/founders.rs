@@ -25,12 +25,16 @@ use std::{env, fs, io};
 
 use kv_client::links::SharedPin;
 use kv_client::tls::Tls;
-use kv_client::{Client, ClientError};
+use kv_client::{CallError, Client, ClientError};
 use kv_core::access::Caller;
 use kv_core::cluster::{Identity, Member, MemberState};
 use kv_core::gossip;
 use kv_core::id::{Address, NodeId};
-use kv_core::wire::{AdminRequest, ClientReply, ClientRequest, Hello, RequestFrame};
+use kv_core::keyspace::{Keyspace, Setting};
+use kv_core::machine::plan::Change;
+use kv_core::wire::{
+    AdminReply, AdminRequest, ClientReply, ClientRequest, Hello, Refusal, RequestFrame,
+};
 use kv_storage::vfs::OsVfs;
 use tokio::net::lookup_host;
 use tokio::task::JoinSet;
@@ -196,10 +200,16 @@ pub(crate) async fn succeed(place: Place, me: NodeId, own: Address, security: Ar
     let mut alive_count: u32 = 0;
     loop {
         sleep(PAUSE).await;
-        match replace_one(&client, place, me, &own).await {
+        let obstacle: String = match replace_one(&client, place, me, &own).await {
             Ok(Predecessor::None) => return,
-            Ok(Predecessor::Replaced) => alive_count = 0,
-            Ok(Predecessor::Alive(_)) if alive_count < ALIVE_COUNT_MAX => alive_count += 1,
+            Ok(Predecessor::Replaced) => {
+                alive_count = 0;
+                continue;
+            }
+            Ok(Predecessor::Alive(_)) if alive_count < ALIVE_COUNT_MAX => {
+                alive_count += 1;
+                continue;
+            }
             // Otherwise its next restart would remove it.
             Ok(Predecessor::Alive(old)) => {
                 return tracing::warn!(
@@ -207,11 +217,14 @@ pub(crate) async fn succeed(place: Place, me: NodeId, own: Address, security: Ar
                      --name and the data directories, and use 'kv cluster replace-node' for a member that is lost"
                 );
             }
-            Err(error) if told != error.to_string() => {
-                told = error.to_string();
-                tracing::warn!("{me} cannot replace the previous member yet, retrying: {told}");
+            Ok(Predecessor::Irreplaceable(old, error)) => {
+                format!("{error} (kv cluster replace-node {} {} --force)", old.0, me.0)
             }
-            Err(_) => {}
+            Err(error) => error.to_string(),
+        };
+        if told != obstacle {
+            tracing::warn!("{me} cannot replace the previous member yet, retrying: {obstacle}");
+            told = obstacle;
         }
     }
 }
@@ -220,6 +233,8 @@ enum Predecessor {
     None,
     Alive(NodeId),
     Replaced,
+    /// Replacing it needs the operator's consent, for this reason.
+    Irreplaceable(NodeId, ClientError),
 }
 
 async fn replace_one(
@@ -230,17 +245,59 @@ async fn replace_one(
 ) -> Result<Predecessor, ClientError> {
     let status = client.status(&own.0).await?;
     let is_earlier =
-        |it: &Member| it.id < me && it.state == MemberState::Active && place.was_held_by(it, own);
-    let Some(old) = client.map().await?.map.members.into_iter().find(is_earlier).map(|it| it.id)
-    else {
+        |it: &&Member| it.id < me && it.state == MemberState::Active && place.was_held_by(it, own);
+    let map = client.map().await?.map;
+    let Some(old) = map.members.iter().find(is_earlier).map(|it| it.id) else {
         return Ok(Predecessor::None);
     };
+    let is_alive = |node: NodeId| {
+        let state = status.peers.iter().find(|it| it.node == node).and_then(|it| it.state);
+        node == me || state == Some(gossip::MemberState::Alive)
+    };
     // Two nodes may have been given one name by mistake.
-    if status.peers.iter().any(|it| it.node == old && it.state == Some(gossip::MemberState::Alive))
-    {
+    if is_alive(old) {
         return Ok(Predecessor::Alive(old));
     }
-    client.admin(AdminRequest::ReplaceNode { old, new: me, force: false }).await?;
-    tracing::info!("{me} replaces {old}, which had the same name");
+    let replace = |force: bool| client.admin(AdminRequest::ReplaceNode { old, new: me, force });
+    match replace(false).await {
+        Ok(_) => tracing::info!("{me} replaces {old}, which had the same name"),
+        // The checks of the quorums, which `force` skips, have just passed.
+        Err(
+            error @ ClientError::Call {
+                call: CallError::Refused(Refusal::Other { code: Refusal::MAY_LOSE, .. }),
+                ..
+            },
+        ) => {
+            let down_count: usize = map.active().filter(|node| !is_alive(*node)).count();
+            if !loses_only_recent_writes(client, Change::Replace { old, new: me }, down_count)
+                .await?
+            {
+                return Ok(Predecessor::Irreplaceable(old, error));
+            }
+            replace(true).await?;
+            tracing::warn!(
+                "{me} replaces {old}, which had the same name; any writes to eventual keyspaces that only {old} had \
+                 are lost"
+            );
+        }
+        Err(error) => return Err(error),
+    }
     Ok(Predecessor::Replaced)
+}
+
+/// Returns whether the shards keep their replicas, and each eventual key has a replica on a running node. Recent
+/// writes are lost with the disk anyway, and waiting for them would leave all shards one failure from an outage. But
+/// the disk may only be unmounted, so giving up more than that is the operator's decision.
+async fn loses_only_recent_writes(
+    client: &Client,
+    change: Change,
+    down_count: usize,
+) -> Result<bool, ClientError> {
+    let AdminReply::Plan { moves } = client.admin(AdminRequest::Plan { change }).await? else {
+        return Ok(false);
+    };
+    let catalog = client.keyspaces().await?.catalog;
+    let has_replica = |keyspace: &Keyspace| keyspace.count(Setting::Replicas) as usize > down_count;
+    Ok(moves.iter().all(|step| step.to.len() >= step.from.len())
+        && catalog.eventual().all(has_replica))
 }
