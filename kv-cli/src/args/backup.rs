@@ -21,6 +21,10 @@ pub(crate) struct BackupArgs {
     /// Take a full backup of the keys as of this age, time or version, within the retention period.
     #[arg(long, value_name = "WHEN")]
     pub(crate) at: Option<At>,
+    /// Leave out this eventual keyspace, for example because its only replica is down. Can be repeated. Not allowed
+    /// with a directory.
+    #[arg(long, value_name = "KEYSPACE")]
+    pub(crate) exclude: Vec<String>,
     #[command(subcommand)]
     pub(crate) command: Option<BackupCommand>,
 }

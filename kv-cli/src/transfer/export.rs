@@ -30,7 +30,7 @@ pub(crate) fn export(
     if session.client.is_eventual() {
         // The check needs a majority, which the export must not wait for.
         let client = session.client.with_deadline(std::time::Duration::from_secs(1));
-        let check = kv_transfer::await_handoff(client.store(), Some(client.keyspace_id()));
+        let check = kv_transfer::await_handoff(client.store(), |id| id == client.keyspace_id());
         let warnings = client.wait(check).unwrap_or_else(|error| {
             vec![format!("the file may lack recent writes, because the replicas could not be compared: {error}")]
         });

@@ -193,3 +193,29 @@ fn a_backup_avoids_a_replica_with_a_full_disk_and_warns_of_it() {
         }
     });
 }
+
+#[test]
+#[ignore = "slow"]
+fn a_keyspace_without_a_reachable_replica_can_be_excluded_from_a_backup() {
+    let mut cluster = Cluster::builder(3).options(&["--shards", "16"]).start();
+    create(&cluster, "cache", "--replicas 1");
+    let script = "put a 1\nuser add ann --no-password\nrole add cached\n\
+                  role grant cached read cache\n";
+    cluster.kv("--stop-on-error").input(script).succeeds();
+    cluster.kill(1);
+    cluster.kv("count --timeout 60").succeeds();
+    cluster
+        .kv("backup all.kvb --timeout 3")
+        .exits(3)
+        .says("keyspace 'cache' are unavailable")
+        .says("--exclude cache");
+    cluster.kv("backup directory --exclude cache").exits(2).says("a file");
+    cluster.kv("backup rest.kvb --exclude default").exits(2).says("not an eventual keyspace");
+    let printed: Printed = cluster.kv("backup rest.kvb --exclude cache").succeeds();
+    assert!(!printed.all().contains("warning"), "{}", printed.all());
+
+    let target = Cluster::start(1);
+    target.kv("restore").arg(cluster.path("rest.kvb")).succeeds();
+    target.check_values(&[("a", Some("1"))]);
+    assert!(!target.kv("keyspace list").succeeds().stdout.contains("cache"));
+}

@@ -8,7 +8,7 @@ use kv_router::Call;
 use kv_task::{Handle, answer, catalog, join_all};
 use kv_types::cluster::Member;
 use kv_types::eventual::{Holdings, Reply};
-use kv_types::id::{KeyspaceId, NodeId};
+use kv_types::id::{KeyspaceId, NodeId, ShardId};
 
 /// The longest wait. A backup with a warning is better than none.
 const WAIT_MAX: Duration = Duration::from_secs(10);
@@ -17,22 +17,32 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 const ANSWER_TIME_MAX: Duration = Duration::from_secs(1);
 
 /// Waits until the nodes that respond have received the writes that others hold for them (hinted handoff). Returns a
-/// warning for each keyspace whose copy may be incomplete. `only` restricts it to one keyspace.
+/// warning for each keyspace whose copy may be incomplete. `is_copied` selects the keyspaces.
 pub async fn await_handoff<S: Handle>(
     store: &S,
-    only: Option<KeyspaceId>,
+    is_copied: impl Fn(KeyspaceId) -> bool,
 ) -> Result<Vec<String>, S::Error> {
     let deadline = store.now() + WAIT_MAX;
     let mut warnings: Vec<String> = Vec::new();
     let catalog = catalog::keyspaces(store).await?.catalog;
-    for keyspace in catalog.eventual().filter(|keyspace| only.is_none_or(|id| id == keyspace.id)) {
+    for keyspace in catalog.eventual().filter(|keyspace| is_copied(keyspace.id)) {
         let members: Vec<Member> = answer::map(store.call(Call::Map).await?).map.members;
         let mut answers = holdings(store, &members, keyspace.id).await;
         while lagging_node(&answers).is_some() && store.now() < deadline {
             store.sleep(POLL_INTERVAL).await;
             answers = holdings(store, &members, keyspace.id).await;
         }
-        if let Some(reason) = reason_to_doubt(&members, &answers) {
+        let is_unavailable = |shard: u32| {
+            let homes: Vec<NodeId> = catalog.homes(keyspace.id, ShardId(shard));
+            !homes.is_empty() && !homes.iter().any(|node| answers.contains_key(node))
+        };
+        if (1..=catalog.ring.shard_count).any(is_unavailable) {
+            warnings.push(format!(
+                "some keys of keyspace '{0}' are unavailable, because none of their replicas responds; restart or \
+                 remove those nodes, or save the other keyspaces with 'kv backup FILE.kvb --exclude {0}'",
+                keyspace.name
+            ));
+        } else if let Some(reason) = reason_to_doubt(&members, &answers) {
             warnings.push(format!(
                 "the file may lack recent writes to keyspace '{}', because {reason}; check 'kv cluster status' and 'kv \
                  keyspace status'",
@@ -68,7 +78,11 @@ async fn holdings<S: Handle>(
             Some((node, holdings))
         }
     };
-    let answers = join_all(members.iter().map(ask).collect()).await;
+    // After a lost disk, a new member answers at the address of the old one.
+    let is_succeeded =
+        |old: &Member| members.iter().any(|it| it.id > old.id && it.address == old.address);
+    let asked = members.iter().filter(|member| !is_succeeded(member));
+    let answers = join_all(asked.map(ask).collect()).await;
     answers.into_iter().flatten().collect()
 }
 

@@ -174,6 +174,11 @@ pub struct Attempt<'a, S> {
 }
 
 impl<S: Handle> Attempt<'_, S> {
+    /// Leaves these eventual keyspaces out of the backup.
+    pub fn exclude(&mut self, keyspaces: &[KeyspaceId]) {
+        self.header.keyspaces.retain(|space| !keyspaces.contains(&space.id));
+    }
+
     /// Writes the file. Returns the numbers of all keys, of those that were saved, and of those that are gone.
     pub async fn save(
         self,

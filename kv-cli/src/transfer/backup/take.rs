@@ -8,7 +8,7 @@ use bytesize::ByteSize;
 use kv_bucket::{is_url, make_directory};
 use kv_client::Client;
 use kv_transfer::{Attempt, Backup, EXTENSION, Header, Shelf, Storage, Upload};
-use kv_types::id::ClusterId;
+use kv_types::id::{ClusterId, KeyspaceId};
 use serde_json::json;
 
 use super::disk::{is_directory, storage};
@@ -97,6 +97,7 @@ fn take_into(
     let storage: &dyn Storage = &*storage(path)?;
     let (cluster, id) = (session.cluster(), session.client.map()?.map.cluster);
     let target = Target::of(storage, path, id, args.full || args.at.is_some())?;
+    let excluded: Vec<KeyspaceId> = excluded_keyspaces(session, &args.exclude, &target)?;
     if matches!(&target, Target::Directory(_, _, shelf) if !shelf.backups.is_empty())
         && is_salvage(session)?
     {
@@ -132,7 +133,8 @@ fn take_into(
         );
         crate::output::warn(session, &text);
     }
-    for warning in session.client.wait(kv_transfer::await_handoff(&cluster.store, None))? {
+    let is_saved = |id: KeyspaceId| !excluded.contains(&id);
+    for warning in session.client.wait(kv_transfer::await_handoff(&cluster.store, is_saved))? {
         crate::output::warn(session, &warning);
     }
     let (mut backup, unheld) = session.client.wait(Backup::begin_at(&cluster, id, at))?;
@@ -144,10 +146,11 @@ fn take_into(
     }
     let result = loop {
         let attempt = session.client.wait(backup.attempt(storage, target.newest()));
-        match attempt
-            .map_err(Failure::from)
-            .and_then(|attempt| write(session, attempt, (storage, &target), out))
-        {
+        let written = attempt.map_err(Failure::from).and_then(|mut attempt| {
+            attempt.exclude(&excluded);
+            write(session, attempt, (storage, &target), out)
+        });
+        match written {
             Err(Failure::Client(error))
                 if backup.may_begin_again(&error) && !matches!(target, Target::Pipe) =>
             {
@@ -158,6 +161,26 @@ fn take_into(
     };
     session.client.wait(backup.end());
     result
+}
+
+/// Indexes, tables and leases refer to strict keyspaces, so only eventual ones can be left out.
+fn excluded_keyspaces(
+    session: &Session,
+    names: &[String],
+    target: &Target<'_>,
+) -> Result<Vec<KeyspaceId>, Failure> {
+    if !names.is_empty() && matches!(target, Target::Directory(..)) {
+        return Err(Failure::Usage(
+            "a partial backup must not become the latest one of a directory; specify a file such as partial.kvb".into(),
+        ));
+    }
+    let id_of = |name: &String| match session.client.keyspace(name)?.keyspace_id() {
+        id if id.is_eventual() => Ok(id),
+        _ => Err(Failure::Usage(format!(
+            "'{name}' is not an eventual keyspace, so it cannot be excluded"
+        ))),
+    };
+    names.iter().map(id_of).collect()
 }
 
 /// `kv-node salvage` knows no leaders, and unlike a node of any release it rejects a request for its status.

@@ -120,7 +120,7 @@ impl<S: Handle> Scheduler<S> {
             }
             enable_feeds(store).await?;
         }
-        crate::await_handoff(store, None)
+        crate::await_handoff(store, |_| true)
             .await?
             .iter()
             .for_each(|warning| (self.log)(Err(warning)));
