@@ -6,6 +6,8 @@ use crate::history::{History, Process};
 use crate::report::shortened;
 
 const BILLION: i128 = 1_000_000_000;
+/// The ticks in one unit of a file.
+pub(crate) const UNIT: i128 = BILLION * BILLION;
 
 /// How a file writes its times. Reports use the same notation, so that a user can search for them.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -24,14 +26,14 @@ pub(crate) enum Notation {
 /// A time from a file. It is exact, because floating point would merge nanoseconds since 1970.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Time {
-    /// Billionths of the file's unit, which for dates is a second.
+    /// The time in 18 decimal places of the file's unit, which for dates is a second.
     pub(crate) ticks: i128,
     pub(crate) notation: Notation,
 }
 
 impl Time {
     pub(crate) fn of_integer(number: i64) -> Self {
-        Self { ticks: i128::from(number) * BILLION, notation: Notation::Number }
+        Self { ticks: i128::from(number) * UNIT, notation: Notation::Number }
     }
 
     /// Parses a decimal number, or a date as in RFC 3339 with an optional time zone.
@@ -46,7 +48,7 @@ impl Time {
                 (date.and_utc(), Notation::LocalDate)
             }
         };
-        Some(Self { ticks: date.timestamp_nanos_opt()?.into(), notation })
+        Some(Self { ticks: i128::from(date.timestamp_nanos_opt()?) * BILLION, notation })
     }
 }
 
@@ -60,8 +62,10 @@ fn decimal(text: &str) -> Option<i128> {
         return None;
     }
     let whole: u64 = whole.parse().ok()?;
-    let fraction: i128 = format!("{fraction:0<9.9}").parse().ok()?;
-    Some(sign * (i128::from(whole) * BILLION + fraction))
+    let ticks = i128::from(whole) * UNIT + format!("{fraction:0<18.18}").parse::<i128>().ok()?;
+    // Such times would all be equal, which hides violations.
+    let is_too_small = ticks == 0 && fraction.bytes().any(|byte| byte != b'0');
+    (!is_too_small).then_some(sign * ticks)
 }
 
 /// Moves the decimal point. Floating point would round times in nanoseconds to ties, which hide violations.
@@ -93,7 +97,7 @@ pub(crate) struct Timeline {
     /// The client of each process number; empty if processes have only numbers.
     pub(crate) clients: Vec<String>,
     pub(crate) faults: Vec<Fault>,
-    /// The time of each position, in units of `scale` ticks after `origin`; empty if it is unknown.
+    /// The time of each position, in units of `scale` billionths after `origin`; empty if it is unknown.
     times: Vec<u64>,
     origin: i128,
     scale: i128,
@@ -123,10 +127,12 @@ impl Timeline {
 
     /// Sets the time of each position, in ticks.
     pub(crate) fn set_times(&mut self, ticks: &[i128], notation: Notation) {
-        let first = ticks.iter().copied().min().unwrap_or(0);
-        let last = ticks.iter().copied().max().unwrap_or(0);
+        // Reports show nine decimal places.
+        let billionths = || ticks.iter().map(|time| time / BILLION);
+        let first = billionths().min().unwrap_or(0);
+        let last = billionths().max().unwrap_or(0);
         let is_whole = matches!(notation, Notation::Nanoseconds | Notation::Number)
-            && ticks.iter().all(|time| time % BILLION == 0);
+            && billionths().all(|time| time % BILLION == 0);
         self.notation = notation;
         if notation == Notation::Nanoseconds && (first < 0 || !is_whole) {
             self.notation = Notation::Number;
@@ -140,7 +146,7 @@ impl Timeline {
         while (last - self.origin) / self.scale > u64::MAX.into() {
             self.scale *= 10;
         }
-        self.times = ticks.iter().map(|time| ((time - self.origin) / self.scale) as u64).collect();
+        self.times = billionths().map(|time| ((time - self.origin) / self.scale) as u64).collect();
         for fault in &mut self.faults {
             fault.time = self.times.get(fault.begin as usize).copied();
         }
@@ -183,13 +189,17 @@ impl Timeline {
 
     /// A time as the file has it, without a unit.
     pub(crate) fn show(&self, time: u64) -> String {
-        let ticks = self.origin + i128::from(time) * self.scale;
-        let date = || DateTime::from_timestamp_nanos(ticks as i64);
+        let billionths = self.origin + i128::from(time) * self.scale;
+        let date = || DateTime::from_timestamp_nanos(billionths as i64);
         match self.notation {
             Notation::Nanoseconds => format!("{}.{:06}", time / 1_000_000, time % 1_000_000),
             Notation::Number => {
-                let sign = if ticks < 0 { "-" } else { "" };
-                let text = format!("{sign}{}.{:09}", ticks.abs() / BILLION, ticks.abs() % BILLION);
+                let sign = if billionths < 0 { "-" } else { "" };
+                let text = format!(
+                    "{sign}{}.{:09}",
+                    billionths.abs() / BILLION,
+                    billionths.abs() % BILLION
+                );
                 text.trim_end_matches('0').trim_end_matches('.').to_owned()
             }
             Notation::Date => date().to_rfc3339_opts(SecondsFormat::AutoSi, true),

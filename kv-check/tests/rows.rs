@@ -78,6 +78,11 @@ fn a_row_that_could_be_misread_gets_no_verdict() {
         ("a,1,,k,get,,1,", "an end for an operation with an output"),
         ("a,1,2,k,put,1,,\nb,3,4,,get,,1,", "a key, as other rows have"),
         ("a,1,2,k,put,1,,,", "8 cells"),
+        ("a,1,2,1e3,put,1,,\nb,3,4,1000,get,,,", "one spelling for each key"),
+        ("a,1,2,1e+05,put,1,,\nb,3,4,100000.00,get,,1,", "one spelling for each key"),
+        ("a,1,2,-0,put,1,,\nb,3,4,0,get,,,", "one spelling for each key"),
+        ("a,1e-20,2e-20,k,put,1,,", "1e-20 is out of range"),
+        ("a,4e-10,2e-10,k,put,1,,", "not a duration"),
         ("a,1700000000,1700000001,k,get,,,\nb,1700000000000,1700000000001,k,get,,,", "one unit"),
     ] {
         expect_rows(rows, 2, part);
@@ -96,6 +101,9 @@ fn a_row_that_could_be_misread_gets_no_verdict() {
     let nanoseconds = "a,1.700000000000000001e18,1.700000000000000002e18,k,put,1,,\n\
                        b,1.700000000000000003e18,17000000000000000040e-1,k,get,,,";
     expect_rows(nanoseconds, 1, "VIOLATED");
+    expect_rows("a,1e-10,2e-10,k,put,1,,\nb,3e-10,4e-10,k,get,,,", 1, "VIOLATED");
+    // Hexadecimal names are not numbers.
+    expect_rows("a,1,2,1e3,put,1,,\nb,3,4,1000,get,,,\nb,5,6,1f3,get,,,", 0, "holds");
     for spelling in ["9007199254740993.0", "9.007199254740993e15", "0.090071992547409930E+17"] {
         let read = get(&format!(r#","output":{spelling}"#));
         expect(&["-"], &read.replace(":1}", ":9007199254740992}"), 1, "VIOLATED");

@@ -15,7 +15,7 @@ use super::remarks::{Account, Remarks};
 use super::{Reading, Recording};
 use crate::history::EventKind;
 use crate::parse::ParseError;
-use crate::timeline::Timeline;
+use crate::timeline::{Timeline, UNIT};
 use row::{Row, Status};
 pub(super) use table::is_rows;
 pub(crate) use value::canonical;
@@ -23,7 +23,7 @@ pub(crate) use value::canonical;
 /// Times that are this many times as large as all smaller ones are probably in another unit.
 const UNIT_RATIO: i128 = 500;
 /// In ticks, the seconds from 1970 to 2001. Smaller times may count from the start of a test.
-const EPOCH_TIME_MIN: i128 = 10_i128.pow(18);
+const EPOCH_TIME_MIN: i128 = 1_000_000_000 * UNIT;
 
 /// The start or the end of a row.
 #[derive(Debug, Clone, Copy)]
@@ -99,11 +99,18 @@ fn check_names(
 ) -> Result<(), ParseError> {
     let names: BTreeMap<&str, &Row> =
         rows.iter().filter_map(|row| Some((name(row)?, row))).collect();
-    for (name, row) in names.iter().filter(|(name, _)| name.ends_with(".0")) {
+    // Among other hexadecimal names, `1e3` is no number.
+    let are_numbers = names.keys().all(|name| name.is_empty() || name.parse::<f64>().is_ok());
+    let mut spellings: BTreeMap<String, &str> = BTreeMap::new();
+    for (name, row) in names {
         let number = value::of_cell(name);
-        if number != *name && names.contains_key(number.as_str()) {
+        let is_integer = !number.contains('.');
+        if !(is_integer && (are_numbers || number == name || name.ends_with(".0"))) {
+            continue;
+        }
+        if let Some(other) = spellings.insert(number, name) {
             return Err(row.expected(&format!(
-                "one spelling for each {field} in CSV; found {name} and {number}"
+                "one spelling for each {field} in CSV; found {name} and {other}"
             )));
         }
     }

@@ -123,8 +123,12 @@ impl Values {
 
     fn time(&mut self, field: Field) -> Result<Option<Time>, String> {
         let Some(text) = self.word(field) else { return Ok(None) };
-        let invalid =
-            || format!("a number or an RFC 3339 date as a time; found {}", shortened(&text));
+        let invalid = || match text.trim().parse::<f64>() {
+            Ok(number) if number.is_finite() => {
+                format!("times in another unit; {} is out of range", shortened(&text))
+            }
+            _ => format!("a number or an RFC 3339 date as a time; found {}", shortened(&text)),
+        };
         Time::parse(text.trim()).map(Some).ok_or_else(invalid)
     }
 
