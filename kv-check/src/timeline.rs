@@ -48,7 +48,14 @@ impl Time {
                 (date.and_utc(), Notation::LocalDate)
             }
         };
-        Some(Self { ticks: i128::from(date.timestamp_nanos_opt()?) * BILLION, notation })
+        // Chrono drops the digits after the ninth, which would make ties that hide violations.
+        let fraction = text.split_once('.').map_or("", |(_, rest)| rest);
+        let finer: String = fraction.chars().take_while(char::is_ascii_digit).skip(9).collect();
+        let finer_ticks: i128 = format!("{finer:0<9.9}").parse().ok()?;
+        Some(Self {
+            ticks: i128::from(date.timestamp_nanos_opt()?) * BILLION + finer_ticks,
+            notation,
+        })
     }
 }
 

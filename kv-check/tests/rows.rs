@@ -102,6 +102,9 @@ fn a_row_that_could_be_misread_gets_no_verdict() {
                        b,1.700000000000000003e18,17000000000000000040e-1,k,get,,,";
     expect_rows(nanoseconds, 1, "VIOLATED");
     expect_rows("a,1e-10,2e-10,k,put,1,,\nb,3e-10,4e-10,k,get,,,", 1, "VIOLATED");
+    let at = |picoseconds: u32| format!("2026-01-01T00:00:00.{picoseconds:012}Z");
+    let dates = format!("a,{},{},k,put,1,,\nb,{},{},k,get,,,", at(1), at(2), at(3), at(4));
+    expect_rows(&dates, 1, "VIOLATED");
     // Hexadecimal names are not numbers.
     expect_rows("a,1,2,1e3,put,1,,\nb,3,4,1000,get,,,\nb,5,6,1f3,get,,,", 0, "holds");
     for spelling in ["9007199254740993.0", "9.007199254740993e15", "0.090071992547409930E+17"] {
