@@ -74,6 +74,21 @@ fn a_voter_that_answers_without_its_replica_is_no_reserve() {
 }
 
 #[test]
+fn a_lagging_node_with_a_full_disk_is_named_when_the_quorum_needs_it() {
+    let (mut cluster, ..) = written();
+    cluster.run(Duration::from_secs(20));
+    let stalled = "a lagging node with a full disk is needed for the quorum of s1";
+    for is_needed in [false, true] {
+        let found: Vec<String> = findings(&mut cluster, |node, status, report| {
+            status.shards[1].is_suspect = is_needed && node == NodeId(2);
+            status.is_full = node == NodeId(3);
+            report.catching_up.extend(status.is_full.then_some(ShardId(1)));
+        });
+        assert_eq!(found.iter().any(|text| text == stalled), is_needed, "{found:?}");
+    }
+}
+
+#[test]
 fn transaction_that_holds_up_a_feed_is_named_with_its_shards() {
     for feed in [None, Some(Feed::default())] {
         let mut cluster = Cluster::formed(3);

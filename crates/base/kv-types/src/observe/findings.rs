@@ -3,9 +3,9 @@
 //! A rule looks at the last seconds only, so a finding appears soon after its cause and goes with it.
 
 use alloc::collections::BTreeSet;
+use alloc::format;
 use alloc::string::{String, ToString as _};
 use alloc::vec::Vec;
-use alloc::{format, vec};
 use core::cmp::Reverse;
 
 use serde::Serialize;
@@ -448,11 +448,13 @@ impl Findings {
     }
 
     fn quorums(&mut self, all: &Sightings, running: &BTreeSet<NodeId>) {
-        let [mut lost, mut leaderless, mut narrow]: [Vec<ShardId>; 3] = [vec![], vec![], vec![]];
+        let [mut lost, mut stalled, mut leaderless, mut narrow]: [Vec<ShardId>; 4] =
+            Default::default();
         for entry in &all.map.shards {
             let is_seen = all.replicas(entry.shard).next().is_some();
             match all.margin(entry, running) {
                 None => lost.push(entry.shard),
+                Some(_) if all.waits_for_space(entry, running) => stalled.push(entry.shard),
                 Some(_) if is_seen && all.leader(entry.shard).is_none() => {
                     leaderless.push(entry.shard)
                 }
@@ -469,6 +471,13 @@ impl Findings {
                 "quorum is lost for",
                 "Restart their nodes. If the nodes are permanently lost, 'kv-node salvage' recovers the \
                  data in a surviving data directory.",
+            ),
+            (
+                stalled,
+                (Critical, Topic::Quorum),
+                "a lagging node with a full disk is needed for the quorum of",
+                "Reads and deletes wait until it has caught up, which may need more space than it has. Free \
+                 space on its disk, or restart the nodes that are down.",
             ),
             (leaderless, (Critical, Topic::Leader), "there is no leader for", election),
             (
@@ -535,6 +544,9 @@ impl Findings {
                 listed(&report.catching_up)
             );
             let advice: &str = match all.reports().any(|report| report.catch_up_restart_count > 0) {
+                _ if status.is_full => {
+                    "Free space on its disk, and do not restart another node until it is ready."
+                }
                 true => {
                     "A leader has run out of memory for the log of a lagging replica before. If this does not \
                     finish, reduce the write rate, raise --memory, or check the node's disk and network."

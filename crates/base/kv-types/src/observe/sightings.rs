@@ -125,6 +125,17 @@ impl Sightings {
         availability::survives_without(entry, &counting, |node| self.is_catching_up(entry, node))
     }
 
+    /// Returns whether a shard has no majority without the replicas that must catch up on a full disk.
+    pub(super) fn waits_for_space(&self, entry: &ShardEntry, running: &BTreeSet<NodeId>) -> bool {
+        let mut counting: BTreeSet<NodeId> = self.undamaged(entry, running);
+        for (status, report) in self.answers() {
+            if status.is_full && report.catching_up.contains(&entry.shard) {
+                counting.remove(&status.node);
+            }
+        }
+        availability::survives(entry, &counting).is_none()
+    }
+
     /// The running members, except those whose replica of a shard is being repaired.
     pub(super) fn undamaged(
         &self,
