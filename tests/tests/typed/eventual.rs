@@ -215,7 +215,8 @@ fn a_keyspace_without_a_reachable_replica_can_be_excluded_from_a_backup() {
     assert!(!printed.all().contains("warning"), "{}", printed.all());
 
     let target = Cluster::start(1);
-    target.kv("restore").arg(cluster.path("rest.kvb")).succeeds();
+    let lost = "role 'cached': read on keyspace 'cache', which is not in the backup";
+    target.kv("restore").arg(cluster.path("rest.kvb")).succeeds().says(lost);
     target.check_values(&[("a", Some("1"))]);
     assert!(!target.kv("keyspace list").succeeds().stdout.contains("cache"));
 }

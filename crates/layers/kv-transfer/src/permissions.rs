@@ -94,6 +94,10 @@ impl PermissionChanges {
         }
         if plan.users.is_some() {
             changes.compare_all(&saved, &current);
+            let will_exist = |name: &str| {
+                plan.spaces.values().any(|space| space.name == name) || catalog.named(name).is_ok()
+            };
+            changes.find_orphaned_grants([&saved, &current], will_exist);
             let others = other_keyspaces_with_keys(store, plan).await?;
             changes.compare_added_users([&saved, &current], is_source, &others);
             return Ok(changes);
@@ -199,6 +203,22 @@ impl PermissionChanges {
                     "user '{}' has the role '{role}' here, but not in the backup",
                     before.name
                 ));
+            }
+        }
+    }
+
+    /// Finds the grants of added roles on keyspaces that were excluded from the backup, or dropped before it.
+    fn find_orphaned_grants(
+        &mut self,
+        [saved, current]: [&Access; 2],
+        will_exist: impl Fn(&str) -> bool,
+    ) {
+        let is_orphaned =
+            |grant: &&Grant| grant.keyspace.as_ref().is_some_and(|(_, name)| !will_exist(name));
+        let added = saved.roles.iter().filter(|(role, _)| !current.roles.contains_key(*role));
+        for (role, grants) in added {
+            for grant in grants.iter().filter(is_orphaned) {
+                self.lose(role, &format!("{}, which is not in the backup", describe(grant)));
             }
         }
     }
@@ -322,11 +342,13 @@ fn beyond(grants: &[Grant], others: &[Grant]) -> impl Iterator<Item = String> {
             .iter()
             .any(|other| other.includes(grant.right, grant.keyspace_name(), &grant.prefix))
     };
-    grants.iter().filter(is_new).map(|grant| {
-        let prefix: String = match grant.prefix.is_empty() {
-            true => String::new(),
-            false => format!("prefix '{}' in ", grant.prefix.escape_ascii()),
-        };
-        format!("{} on {prefix}keyspace '{}'", grant.right, grant.keyspace_name())
-    })
+    grants.iter().filter(is_new).map(describe)
+}
+
+fn describe(grant: &Grant) -> String {
+    let prefix: String = match grant.prefix.is_empty() {
+        true => String::new(),
+        false => format!("prefix '{}' in ", grant.prefix.escape_ascii()),
+    };
+    format!("{} on {prefix}keyspace '{}'", grant.right, grant.keyspace_name())
 }
