@@ -1,14 +1,13 @@
 //! Eventual keyspaces: their own calls, and the form that the usual ones take there.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use kv_router::{Answer, Call};
-use kv_task::{answer, join_all};
-use kv_types::eventual::{Action, Effect, Holdings, KeyspaceStatus, Reply, Subject, Token};
-use kv_types::id::{Address, KeyspaceId, NodeId, Timestamp};
+use kv_task::{answer, catalog};
+use kv_types::eventual::{Action, Effect, KeyspaceStatus, Reply, Subject, Token};
+use kv_types::id::{Address, KeyspaceId, Timestamp};
 use kv_types::keyspace::{Catalog, DEFAULT_NAME};
 use kv_types::op::{Found, Key, Value, WriteOp, WriteResult};
 use kv_types::values::{Done, ErrorKind, KeyOp, Lifetime, Only, Op, Output, StringOp, ValueError};
@@ -121,21 +120,8 @@ impl Client {
         if !id.is_eventual() {
             return Err(invalid("the keyspace is strict, so its replicas never differ"));
         }
-        let mut asked = Vec::new();
-        for member in self.map().await?.map.members {
-            let client = self.with_deadline(STATUS_PATIENCE);
-            asked.push(async move {
-                let reply =
-                    answer::eventual(client.send(Call::Holdings(member.address, id)).await.ok()?);
-                if let Reply::Holdings(holdings) = reply {
-                    Some((member.id, holdings))
-                } else {
-                    None
-                }
-            });
-        }
-        let answers: BTreeMap<NodeId, Holdings> =
-            join_all(asked).await.into_iter().flatten().collect();
+        let members = self.map().await?.map.members;
+        let answers = catalog::holdings(&self.with_deadline(STATUS_PATIENCE), &members, id).await;
         Ok(KeyspaceStatus::new(&catalog, id, &answers))
     }
 

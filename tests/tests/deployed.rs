@@ -77,6 +77,35 @@ fn a_lost_disk_is_replaced_unless_it_had_the_only_replica_of_eventual_keys() {
 
 #[test]
 #[ignore = "slow"]
+fn a_node_whose_disk_was_unmounted_for_a_while_is_not_mistaken_for_its_stand_in() {
+    let mut cluster = Cluster::builder(3).prepare();
+    (0..3).for_each(|at| start(&mut cluster, at));
+    cluster.kv("keyspace create cache --eventual --replicas 1 --timeout 60").succeeds();
+    let script: String = (0..20).map(|key| format!("put {key} value\n")).collect();
+    cluster.kv("--keyspace cache --stop-on-error --timeout 60").input(&script).succeeds();
+    let (data, aside) = (cluster.data_dir(2), cluster.path("aside"));
+    cluster.kill(2);
+    fs::rename(&data, &aside).unwrap();
+    start(&mut cluster, 2);
+    wait::until("the advice", || cluster.node(2).log().find("kv cluster replace-node 3 4 --force"));
+    let responding = |cluster: &Cluster| -> Vec<u64> {
+        let nodes = cluster.client().keyspace_status("cache").unwrap().nodes;
+        nodes.iter().filter(|(_, host)| host.answers).map(|(node, _)| node.0).collect()
+    };
+    assert!(!responding(&cluster).contains(&3));
+
+    cluster.kill(2);
+    fs::remove_dir_all(&data).unwrap();
+    fs::rename(&aside, &data).unwrap();
+    start(&mut cluster, 2);
+    wait::until("the original member", || (responding(&cluster) == [1, 2, 3]).then_some(()));
+    cluster.kv("cluster remove-node 4 --force --timeout 60").succeeds();
+    wait_for_members(&cluster, &[1, 2, 3]);
+    cluster.kv("--keyspace cache count --timeout 60").succeeds().prints("20\n");
+}
+
+#[test]
+#[ignore = "slow"]
 fn one_command_line_founds_joins_restarts_and_replaces() {
     let mut cluster = Cluster::builder(4).prepare();
     (0..4).for_each(|at| start(&mut cluster, at));

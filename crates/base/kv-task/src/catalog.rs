@@ -1,11 +1,14 @@
 //! Changes of the catalog, and holds, which are kept there.
 
 use std::any::Any;
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use kv_router::Call;
+use kv_types::cluster::Member;
 use kv_types::cluster_time::ClusterTime;
-use kv_types::id::Timestamp;
+use kv_types::eventual::{Holdings, Reply};
+use kv_types::id::{KeyspaceId, NodeId, Timestamp};
 use kv_types::index::SchemaView;
 use kv_types::keyspace::{self, HOLD_MS, KeyspaceChange, Keyspaces};
 use kv_types::planted;
@@ -13,6 +16,7 @@ use kv_types::time::Instant;
 use kv_types::values::Output;
 
 use crate::answer::{self, mismatch};
+use crate::join_all;
 use crate::store::{Handle, Store};
 
 /// The pause between two questions whether all shards follow a change.
@@ -38,6 +42,32 @@ pub async fn keyspaces<S: Store>(store: &S) -> Result<Keyspaces, S::Error> {
 /// The indexes and change feeds of all keyspaces, with their states.
 pub async fn schema<S: Store>(store: &S) -> Result<SchemaView, S::Error> {
     store.call(Call::Schema).await.map(answer::schema)
+}
+
+/// The share of an eventual keyspace that each member has, for those that respond.
+pub async fn holdings<S: Store>(
+    store: &S,
+    members: &[Member],
+    id: KeyspaceId,
+) -> BTreeMap<NodeId, Holdings> {
+    let ask = |member: &Member| {
+        let (node, address) = (member.id, member.address.clone());
+        let is_shared = members.iter().any(|other| other.id != node && other.address == address);
+        async move {
+            // After a lost or unmounted disk, two members have one address, and either may be the one that runs.
+            if is_shared {
+                let status = store.call(Call::Status { address: address.clone() }).await.ok()?;
+                if answer::status(status).node != node {
+                    return None;
+                }
+            }
+            match answer::eventual(store.call(Call::Holdings(address, id)).await.ok()?) {
+                Reply::Holdings(holdings) => Some((node, holdings)),
+                _ => None,
+            }
+        }
+    };
+    join_all(members.iter().map(ask).collect()).await.into_iter().flatten().collect()
 }
 
 /// Changes the catalog. Returns true when all shards follow, and false if the time limit passes before.
