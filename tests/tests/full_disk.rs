@@ -72,3 +72,22 @@ fn one_full_disk_of_three_stops_no_writes() {
         wait_until_recovered(&cluster, full);
     }
 }
+
+#[test]
+#[ignore = "needs root"]
+fn a_full_node_takes_a_snapshot_that_fits_when_the_quorum_needs_it() {
+    let options = ["--shards", "1", "--memory", "512MiB"];
+    let mut cluster = Cluster::builder(NODE_COUNT).small_disks().options(&options).start();
+    cluster.stop(2);
+    // Far more than the log that the others keep for it.
+    let client = cluster.client().with_deadline(Duration::from_secs(60));
+    for number in 0..600 {
+        client.put(number.to_string(), vec![0; 100_000]).unwrap();
+    }
+    // The disk is smaller than this reserve, but more than half of it is free.
+    cluster.restart_with_reserve(2, 330);
+    wait::until("a full disk", || cluster.status(2).filter(|status| status.is_full));
+    cluster.kill(0);
+    cluster.kv("delete 0 --timeout 60").succeeds();
+    cluster.kv("count --timeout 60").succeeds().prints("599\n");
+}

@@ -68,6 +68,18 @@ impl Cluster {
         self.start_with(at, self.command(at));
     }
 
+    /// Starts a node that is not running with another `--disk-reserve`.
+    pub fn restart_with_reserve(&mut self, at: usize, reserve_mib: u32) {
+        let usual: Command = self.command(at);
+        let reserve: String = reserve_mib.to_string();
+        let mut arguments: Vec<&std::ffi::OsStr> = usual.get_args().collect();
+        let option = arguments.iter().position(|it| *it == "--disk-reserve").unwrap();
+        arguments[option + 1] = reserve.as_ref();
+        let mut command = build::kv_node();
+        command.args(arguments);
+        self.start_with(at, command);
+    }
+
     /// Starts a node that is not running with another command, in the node's namespaces if it has any.
     pub fn start_with(&mut self, at: usize, mut command: Command) {
         assert!(self.processes[at].is_none(), "the node is not running");

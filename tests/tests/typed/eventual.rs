@@ -121,14 +121,8 @@ fn a_leaving_node_hands_its_keys_over_and_a_dead_one_needs_force() {
 }
 
 fn start_with_a_full_disk(cluster: &mut Cluster, at: usize) {
-    let usual = cluster.command(at);
-    let mut arguments: Vec<&std::ffi::OsStr> = usual.get_args().collect();
-    let option = arguments.iter().position(|it| *it == "--disk-reserve").unwrap();
     // The largest reserve is 1 TiB, which is more than the data directory has.
-    arguments[option + 1] = "1048576".as_ref();
-    let mut command = kv_tests::build::kv_node();
-    command.args(arguments);
-    cluster.start_with(at, command);
+    cluster.restart_with_reserve(at, 1 << 20);
     wait::until("a full disk", || cluster.status(at).filter(|status| status.is_full));
 }
 

@@ -60,6 +60,9 @@ impl Node {
             StorageReply::Scarce { is_scarce } => {
                 self.core.disk.is_scarce = is_scarce;
                 self.core.replicas.values_mut().for_each(|it| it.group.set_scarce(is_scarce));
+                if is_scarce {
+                    self.snapshots.stop_receiving(&mut self.core);
+                }
             }
             StorageReply::Damaged(damage) => self.become_suspect(damage),
             StorageReply::Decayed(damage) => self.latent_damage.on_found(&mut self.core, damage),

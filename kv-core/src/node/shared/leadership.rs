@@ -96,6 +96,24 @@ impl Core {
         node != self.config.id && heard_at.is_none_or(|at| self.now > at + REACH_MAX)
     }
 
+    /// As follower: returns whether `leader` has a quorum without this node, and without others that have full disks
+    /// and may be waiting for each other.
+    pub(crate) fn has_quorum_elsewhere(&self, shard: ShardId, leader: NodeId) -> bool {
+        // The links tell only leaders about full disks.
+        let has_room = |voter: NodeId| {
+            let member = self.gossip.as_ref().and_then(|it| it.gossip.member(self.now, voter));
+            member.is_some_and(|member| !member.load.is_full)
+        };
+        let helps = |voter: NodeId| {
+            voter == leader
+                || (voter != self.config.id && has_room(voter) && !self.is_out_of_reach(voter))
+        };
+        self.replicas.get(&shard).is_some_and(|replica| {
+            !replica.group.configuration().all_voters().any(|voter| voter == self.config.id)
+                || replica.group.is_quorum(helps)
+        })
+    }
+
     /// Returns whether this node should rather not lead, because its disk is full or stalled, its
     /// data are being repaired, or it is slow or shutting down.
     pub(crate) fn is_reluctant(&self) -> bool {

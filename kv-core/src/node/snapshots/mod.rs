@@ -284,8 +284,8 @@ impl Snapshots {
         }
     }
 
-    /// The disk is full: gives up staged snapshots that are not being installed, and accepts no
-    /// others. The remaining room is needed for work that makes room.
+    /// The disk became full or scarce: gives up staged snapshots that are not being installed. The remaining room is
+    /// needed for work that makes room.
     pub(super) fn stop_receiving(&mut self, core: &mut Core) {
         self.receiving.retain(|shard, receiving| {
             if !receiving.is_installing {
@@ -317,7 +317,14 @@ impl Snapshots {
             }
             return;
         }
-        if !replica.group.on_snapshot_offer(core.now, from, term, id.last) || core.disk.is_full {
+        if !replica.group.on_snapshot_offer(core.now, from, term, id.last) {
+            return;
+        }
+        // A full disk spends up to half of its reserve on a snapshot, but only if the shard is down without it.
+        if core.disk.is_full && (core.disk.is_scarce || core.has_quorum_elsewhere(id.shard, from)) {
+            if self.receiving.remove(&id.shard).is_some() {
+                core.outbox.push(Output::Store(StorageRequest::DropStaged { shard: id.shard }));
+            }
             return;
         }
         let receiving = self.receiving.entry(id.shard).or_insert_with(|| Receiving::new(id, from));
