@@ -69,39 +69,53 @@ fn a_lost_disk_is_replaced_unless_it_had_the_only_replica_of_eventual_keys() {
 
     cluster.kv("keyspace create cache --eventual --replicas 1").succeeds();
     lose_disk(&mut cluster, 2);
-    wait::until("the advice", || cluster.node(2).log().find("kv cluster replace-node 3 5 --force"));
-    assert!(cluster.client().map().unwrap().map.is_active(kv_core::id::NodeId(3)));
-    cluster.kv("cluster replace-node 3 5 --force").succeeds();
+    wait::until("the advice", || cluster.node(2).log().find("kv cluster remove-node 3 --force"));
+    cluster.kv("cluster remove-node 3 --force --no-wait --timeout 60").succeeds();
     wait_for_members(&cluster, &[1, 4, 5]);
+    wait::until("three replicas", || {
+        cluster.client().map().ok()?.map.shards.iter().all(|it| it.voters.len() == 3).then_some(())
+    });
 }
 
 #[test]
 #[ignore = "slow"]
-fn a_node_whose_disk_was_unmounted_for_a_while_is_not_mistaken_for_its_stand_in() {
+fn a_node_without_its_disk_takes_no_keys_that_have_a_single_replica() {
     let mut cluster = Cluster::builder(3).prepare();
     (0..3).for_each(|at| start(&mut cluster, at));
     cluster.kv("keyspace create cache --eventual --replicas 1 --timeout 60").succeeds();
     let script: String = (0..20).map(|key| format!("put {key} value\n")).collect();
     cluster.kv("--keyspace cache --stop-on-error --timeout 60").input(&script).succeeds();
-    let (data, aside) = (cluster.data_dir(2), cluster.path("aside"));
-    cluster.kill(2);
+    let (data, aside) = (cluster.data_dir(1), cluster.path("aside"));
+    // After a power failure, it starts before there is a majority to ask.
+    (0..3).for_each(|at| cluster.kill(at));
     fs::rename(&data, &aside).unwrap();
-    start(&mut cluster, 2);
-    wait::until("the advice", || cluster.node(2).log().find("kv cluster replace-node 3 4 --force"));
-    let responding = |cluster: &Cluster| -> Vec<u64> {
-        let nodes = cluster.client().keyspace_status("cache").unwrap().nodes;
-        nodes.iter().filter(|(_, host)| host.answers).map(|(node, _)| node.0).collect()
-    };
-    assert!(!responding(&cluster).contains(&3));
+    [2, 1, 0].into_iter().for_each(|at| start(&mut cluster, at));
+    wait::until("the advice", || cluster.node(1).log().find("kv cluster remove-node 2 --force"));
+    wait_for_members(&cluster, &[1, 2, 3]);
 
-    cluster.kill(2);
+    cluster.kill(1);
     fs::remove_dir_all(&data).unwrap();
     fs::rename(&aside, &data).unwrap();
-    start(&mut cluster, 2);
-    wait::until("the original member", || (responding(&cluster) == [1, 2, 3]).then_some(()));
-    cluster.kv("cluster remove-node 4 --force --timeout 60").succeeds();
-    wait_for_members(&cluster, &[1, 2, 3]);
+    start(&mut cluster, 1);
     cluster.kv("--keyspace cache count --timeout 60").succeeds().prints("20\n");
+}
+
+#[test]
+#[ignore = "slow"]
+fn members_that_share_an_address_are_told_apart() {
+    let mut cluster = Cluster::builder(3).prepare();
+    (0..3).for_each(|at| start(&mut cluster, at));
+    cluster.kv("keyspace create carts --eventual --timeout 60").succeeds();
+    cluster.kill(2);
+    fs::remove_dir_all(cluster.data_dir(2)).unwrap();
+    let mut command: Command = cluster.waiting_command(2);
+    command.args(["--join", &cluster.address(0)]);
+    cluster.start_with(2, command);
+    wait::until("the new member, and not the old one", || {
+        let nodes = cluster.client().keyspace_status("carts").ok()?.nodes;
+        let responding = nodes.iter().filter(|(_, host)| host.answers).map(|(node, _)| node.0);
+        responding.eq([1, 2, 4]).then_some(())
+    });
 }
 
 #[test]

@@ -9,6 +9,10 @@
 //! A node that was given no addresses waits for `kv cluster add-node`, which tells it where the
 //! cluster is. Meanwhile it answers status requests, and refuses everything else.
 //!
+//! A node that comes in place of an earlier member first checks that the member had no keys with a single replica.
+//! Its disk may only be unmounted. Healthy nodes would hand such keys to the new member, which disappears when the
+//! disk is mounted again. So the node waits until the operator has removed the earlier member.
+//!
 //! The routing core of clients, which is simulated, decides which members to ask, how often, and
 //! what an answer means; this module carries its decisions out.
 //!
@@ -27,11 +31,13 @@ use kv_core::access::Caller;
 use kv_core::client::{
     Answer, Call, CallError, ClusterMismatch, Router, RouterConfig, RouterInput, RouterOutput,
 };
-use kv_core::cluster::Identity;
+use kv_core::cluster::{ClusterMap, Identity, Member};
 use kv_core::id::{Address, NodeId};
+use kv_core::keyspace::{Catalog, Setting};
 use kv_core::level::Level;
 use kv_core::node::Status;
 use kv_core::storage::StorageRequest;
+use kv_core::time::Instant;
 use kv_core::wire::{
     Added, AdminReply, AdminRequest, ClientReply, ClientRequest, Context, Frame, Hello,
     HelloRefusal, HelloReply, Refusal, ReplyFrame, RequestFrame,
@@ -39,6 +45,7 @@ use kv_core::wire::{
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 
+use crate::bootstrap::place::Place;
 use crate::config::settings::Settings;
 use crate::disk::Disk;
 use crate::error::NodeError;
@@ -76,6 +83,12 @@ pub(crate) struct Joiner {
     seeds: Vec<Address>,
     /// True if the node was told to join on its command line. Then a refusal ends the node.
     is_told: bool,
+    /// The place whose earlier member must be checked before the node joins.
+    place: Option<Place>,
+    /// The earlier member, while the keyspaces are being read.
+    predecessor: Option<NodeId>,
+    /// The time of the next check, while the node waits for the operator.
+    paused_until: Option<Instant>,
     answers: (mpsc::Sender<Heard>, mpsc::Receiver<Heard>),
     /// Clients that asked the node to join, and wait for the result.
     asking: Vec<Asker>,
@@ -130,6 +143,10 @@ impl Joiner {
             pin: SharedPin::default(),
             seeds: Vec::new(),
             is_told: !settings.seeds.is_empty(),
+            // Without seeds, it joins at the operator's request.
+            place: settings.place.filter(|_| !settings.seeds.is_empty()),
+            predecessor: None,
+            paused_until: None,
             answers: mpsc::channel(ANSWER_COUNT_MAX),
             asking: Vec::new(),
             foreign: BTreeMap::new(),
@@ -177,7 +194,11 @@ impl Joiner {
                     None => continue,
                 }
             }
-            let timeout = self.router.as_ref().and_then(Router::poll_timeout);
+            if self.paused_until.take_if(|until| *until <= self.clock.now()).is_some() {
+                self.begin_round();
+                continue;
+            }
+            let timeout = self.paused_until.or(self.router.as_ref().and_then(Router::poll_timeout));
             let pause = timeout.map_or(FAR_AWAY, |at| at.saturating_since(self.clock.now()));
             tokio::select! {
                 () = &mut *shutdown => return Ok(None),
@@ -200,16 +221,53 @@ impl Joiner {
         self.seeds = seeds.clone();
         self.pin = SharedPin::default();
         self.router = Some(Router::new(RouterConfig::new(seeds), self.seed));
-        self.call();
+        self.begin_round();
     }
 
-    fn call(&mut self) {
-        let now = self.clock.now();
+    fn begin_round(&mut self) {
+        if self.place.is_some() { self.call(Call::Map) } else { self.ask_to_be_added() }
+    }
+
+    fn ask_to_be_added(&mut self) {
         let (incarnation, address) = (self.identity.incarnation, self.address.clone());
+        self.call(Call::AddMember { incarnation, address, newest: Level::NEWEST });
+    }
+
+    fn call(&mut self, call: Call) {
+        let now = self.clock.now();
         if let Some(router) = &mut self.router {
-            let newest = Level::NEWEST;
-            let call = Call::AddMember { incarnation, address, newest };
             router.call(now, call, now + ROUND);
+        }
+    }
+
+    fn on_map(&mut self, map: &ClusterMap) {
+        let is_added = map.members.iter().any(|it| it.incarnation == self.identity.incarnation);
+        let is_earlier = |member: &&Member| {
+            map.is_active(member.id)
+                && self.place.is_some_and(|place| place.was_held_by(member, &self.address))
+        };
+        self.predecessor =
+            map.members.iter().find(is_earlier).map(|it| it.id).filter(|_| !is_added);
+        if self.predecessor.is_some() { self.call(Call::Keyspaces) } else { self.ask_to_be_added() }
+    }
+
+    fn on_keyspaces(&mut self, old: NodeId, catalog: &Catalog) {
+        let Some(keyspace) = catalog.eventual().find(|it| it.count(Setting::Replicas) == 1) else {
+            return self.ask_to_be_added();
+        };
+        self.report(format!(
+            "its data directory is empty, but {old} ran here, and has the only replica of some keys of keyspace '{}'. \
+             If the disk is unmounted, mount it and restart the node. If it is lost, accept the loss of those keys \
+             with 'kv cluster remove-node {} --force'",
+            keyspace.name, old.0
+        ));
+        self.paused_until = Some(self.clock.now() + ROUND);
+    }
+
+    fn report(&mut self, trouble: String) {
+        if trouble != self.last_trouble {
+            tracing::warn!("this node cannot join yet, retrying: {trouble}");
+            self.last_trouble = trouble;
         }
     }
 
@@ -267,6 +325,22 @@ impl Joiner {
         &mut self,
         result: Result<Answer, CallError>,
     ) -> Result<Option<Identity>, NodeError> {
+        match (&result, self.predecessor.take()) {
+            (Ok(Answer::Map(view)), _) => self.on_map(&view.map),
+            (Ok(Answer::Keyspaces(view)), Some(old)) => self.on_keyspaces(old, &view.catalog),
+            // The first release has no keyspaces.
+            (Err(CallError::Refused(Refusal::InvalidStep { .. })), Some(_)) => {
+                self.ask_to_be_added()
+            }
+            _ => return self.on_end_of_round(result),
+        }
+        Ok(None)
+    }
+
+    fn on_end_of_round(
+        &mut self,
+        result: Result<Answer, CallError>,
+    ) -> Result<Option<Identity>, NodeError> {
         let trouble = match result {
             Ok(Answer::MemberAdded(added)) => match self.identity_as(*added) {
                 Some(identity) => return Ok(Some(identity)),
@@ -288,11 +362,8 @@ impl Joiner {
         if self.is_told && self.seeds.iter().all(|seed| self.foreign.contains_key(seed)) {
             return Err(self.wrong_seeds());
         }
-        if trouble != self.last_trouble {
-            tracing::warn!("this node cannot join yet, retrying: {trouble}");
-            self.last_trouble = trouble;
-        }
-        self.call();
+        self.report(trouble);
+        self.begin_round();
         Ok(None)
     }
 

@@ -50,8 +50,8 @@ pub async fn await_handoff<S: Handle>(
     }
     if !unavailable.is_empty() {
         warnings.push(format!(
-            "some keys of keyspace '{}' are unavailable, because none of their replicas responds; restart or remove \
-             those nodes, or save the other keyspaces with 'kv backup FILE.kvb --exclude {}'",
+            "some keys of keyspace '{}' are unavailable, because none of their replicas responds; restart those \
+             nodes, or save the other keyspaces to a file by adding '--exclude {}' to 'kv backup'",
             unavailable.join("' and of '"),
             unavailable.join(" --exclude ")
         ));
