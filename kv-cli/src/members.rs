@@ -331,7 +331,10 @@ fn finish(
             )
         }
         Some(None) => {
-            format!("{old} is no longer a member; stop its process and delete its data directory")
+            format!(
+                "{old} is no longer a member; stop its process and delete its data directory, unless a new member \
+                 now runs there"
+            )
         }
         None => format!("{old} had been removed already"),
     };

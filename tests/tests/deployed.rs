@@ -91,6 +91,10 @@ fn a_node_without_its_disk_takes_no_keys_that_have_a_single_replica() {
     fs::rename(&data, &aside).unwrap();
     [2, 1, 0].into_iter().for_each(|at| start(&mut cluster, at));
     wait::until("the advice", || cluster.node(1).log().find("kv cluster remove-node 2 --force"));
+    cluster.kill(1);
+    fs::remove_file(cluster.path("node-2.log")).unwrap();
+    cluster.start_with(1, cluster.joining_command(1));
+    wait::until("the same with --join", || cluster.node(1).log().find("remove-node 2 --force"));
     wait_for_members(&cluster, &[1, 2, 3]);
 
     cluster.kill(1);

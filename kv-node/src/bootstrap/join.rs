@@ -133,6 +133,7 @@ impl Joiner {
         identity: Identity,
         seed: u64,
     ) -> Self {
+        let place = settings.place.unwrap_or_else(|| Place::of_address(&settings.address, &[]));
         let mut joiner = Self {
             identity,
             address: settings.address.clone(),
@@ -144,7 +145,7 @@ impl Joiner {
             seeds: Vec::new(),
             is_told: !settings.seeds.is_empty(),
             // Without seeds, it joins at the operator's request.
-            place: settings.place.filter(|_| !settings.seeds.is_empty()),
+            place: (!settings.seeds.is_empty()).then_some(place),
             predecessor: None,
             paused_until: None,
             answers: mpsc::channel(ANSWER_COUNT_MAX),
