@@ -52,7 +52,7 @@ pub(super) const ALL: &[Mutant] = mutants! {
     Core::SnapshotTermUnguarded: "zoo/snapshots", 0, "panic";
     Core::DivergentSuffixKept: "zoo/snapshots", 54, "panic";
     Core::RepairFromStalePeer: "storage/repair-under-crashes", 1, "same-entries";
-    Core::AnyoneCampaigns: "zoo/moves", 0, "members-lead";
+    Core::AnyoneCampaigns: "zoo/moves", 3, "members-lead";
     Core::JointSkipped: "zoo/moves", 0, "quorums-overlap";
     Core::JointLeftEarly: "zoo/moves", 1, "members-lead";
     Core::JointElectionByNew: "zoo/moves", 6, "one-leader-per-term";
@@ -102,9 +102,9 @@ pub(super) const ALL: &[Mutant] = mutants! {
     Core::PreferredZoneIgnored: "zones/near", 0, "zones";
     Core::ReadsIgnoreDistance: "zones/near", 0, "goals";
     Core::BasePruned: "recovery/bucket", 0, "restore-points";
-    Core::ChangeFileSkipped: "recovery/bucket", 0, "restore-points";
-    Core::FeedGapIgnored: "recovery/bucket", 0, "restore-points";
-    Core::UnverifiedBackupKept: "recovery/bucket", 0, "restore-points";
+    Core::ChangeFileSkipped: "recovery/bucket", 1, "restore-points";
+    Core::FeedGapIgnored: "recovery/bucket", 2, "restore-points";
+    Core::UnverifiedBackupKept: "recovery/bucket", 1, "restore-points";
     Core::UndeleteOverwrites: "recovery/bucket", 0, "undelete";
     Core::SkippedKeyMissing: "txn/batched-reads", 0, "batched-reads";
     Core::BatchMixesCallers: "access/races", 0, "rights";
@@ -160,7 +160,7 @@ pub(super) const ALL: &[Mutant] = mutants! {
     Core::BackwardPageSkipsKey: "operations/backup", 0, "backups";
     Core::OldestFileCounts: "operations/transfer", 0, "restores";
     Core::BackupChecksumIgnored: "operations/transfer", 1, "restores";
-    Core::ElementsReadLate: "operations/transfer", 0, "restores";
+    Core::ElementsReadLate: "operations/transfer", 1, "restores";
     Core::PageSkipsName: "operations/transfer", 1, "restores";
     Core::HoldNotRenewed: "operations/slow-backup", 0, "restores";
     Core::SettingsBeforeKeys: "operations/transfer", 0, "restores";
@@ -356,7 +356,7 @@ pub(super) const ALL: &[Mutant] = mutants! {
     Core::StrangerNotAsked: "regression/stranded-member", 4, "convergence";
     Core::ExpiryShownMidway: "regression/expiring-row", 1, "typed-values";
     Core::LeaderIgnoresReadExpiry: "regression/swept-under-a-lock", 1, "typed-values";
-    Core::DamageCalledOverload: "regression/damaged-listing", 4, "eventual-reads";
+    Core::DamageCalledOverload: "regression/damaged-listing", 0, "eventual-reads";
     Core::ClockPartOutrunsBound: "regression/corrected-clock", 6, "limits";
     Core::LeaseAllowsForOneClock: "zoo/leases", 0, "fresh-answers";
     Core::ReadNotInSession: "txn/sessions", 0, "session-guarantees";
@@ -416,14 +416,14 @@ pub(super) const ALL: &[Mutant] = mutants! {
     Core::BackupFeedStaysHidden: "recovery/bucket", 0, "restore-points";
     Core::FeedHasOneKeyPerCommit: "recovery/bucket", 0, "restore-points";
     Transfer::RecordNotChecked: "recovery/bucket", 4, "restore-points";
-    Transfer::RecordComparedByOrder: "recovery/bucket", 27, "restore-points";
+    Transfer::RecordComparedByOrder: "recovery/bucket", 33, "restore-points";
     Transfer::ForkWithoutClear: "recovery/bucket", 0, "restore-points";
     Transfer::EmptyBeforeSeal: "recovery/bucket", 0, "restore-points";
-    Transfer::ResumeMergesBackups: "recovery/bucket", 20, "restore-points";
+    Transfer::ResumeMergesBackups: "recovery/bucket", 10, "restore-points";
     Transfer::FieldExpiryLost: "recovery/bucket", 0, "restore-points";
     Transfer::PatchOnLaterBase: "recovery/bucket", 35, "restore-points";
     Transfer::EtcdMarginMissing: "etcd/restores", 0, "etcd";
-    Transfer::PatchRepeated: "recovery/bucket", 8, "restore-points";
+    Transfer::PatchRepeated: "recovery/bucket", 1, "restore-points";
     Core::ManualBackupPruned: "recovery/bucket", 10, "restore-points";
     Core::IssuesBeforeStep: "time/three-nodes", 1, "clock-part";
     Core::StepsOnOwnClock: "time/three-nodes", 2, "clock-part";
