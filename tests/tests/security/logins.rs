@@ -1,6 +1,5 @@
 //! Guessed passwords, many logins, and handshakes that never end.
 
-use std::collections::BTreeSet;
 use std::fs;
 use std::io::{ErrorKind, Read as _, Write as _, read_to_string};
 use std::net::TcpStream;
@@ -158,31 +157,18 @@ fn unfinished_handshakes_are_closed_on_every_port() {
     stalled.into_iter().flatten().for_each(wait_until_closed);
 }
 
-/// The established connections of a process to a port, by the inodes of their sockets.
-fn connections_to(port: u16, process: u32) -> BTreeSet<String> {
-    let files = fs::read_dir(format!("/proc/{process}/fd")).unwrap();
-    let own: BTreeSet<PathBuf> =
-        files.filter_map(|file| fs::read_link(file.ok()?.path()).ok()).collect();
-    let table = fs::read_to_string("/proc/net/tcp").unwrap();
-    let rows = table.lines().map(|row| Vec::from_iter(row.split_whitespace()));
-    let established =
-        rows.filter(|row| row[2].ends_with(&format!(":{port:04X}")) && row[3] == "01");
-    established
-        .map(|row| format!("socket:[{}]", row[9]))
-        .filter(|it| own.contains(Path::new(it)))
-        .collect()
-}
-
 #[test]
 #[ignore = "needs curl"]
 fn two_thousand_unfinished_handshakes_are_closed_and_harm_nobody() {
     let files: Rlimit = getrlimit(Resource::Nofile);
     setrlimit(Resource::Nofile, Rlimit { current: files.maximum, ..files }).unwrap();
     let mut cluster = secured(3, &[]);
-    let (running, ports, peer) = (cluster.root(), cluster.ports(0), cluster.node(1).child().id());
+    let (running, ports) = (cluster.root(), cluster.ports(0));
     running.put("key", "value").unwrap();
-    let links = connections_to(ports.native, peer);
-    assert!(!links.is_empty());
+    // A peer logs each loss and each renewal of its link. Its sockets would also include those of its own clients.
+    let link_changes = |cluster: &mut Cluster| cluster.node(1).log().matches(" to n1 at ").count();
+    wait::until("the link", || cluster.node(1).log().find("is connected to n1 at "));
+    let before: usize = link_changes(&mut cluster);
     let curl = format!("curl -fsS --cacert certs/ca.crt -u root:{PASSWORD} https://localhost");
     for port in all_ports(&cluster) {
         let stalled = stall(port, 2_000);
@@ -192,10 +178,7 @@ fn two_thousand_unfinished_handshakes_are_closed_and_harm_nobody() {
             .shell(&format!("{curl}:{}/v1/keys/key; {curl}:{}/status", ports.http, ports.admin))
             .succeeds();
         stalled.into_iter().for_each(wait_until_closed);
-        // The table of the kernel can miss a row while it changes.
-        wait::until("the peer has kept its links, whose loss would cause an election", || {
-            connections_to(ports.native, peer).is_superset(&links).then_some(())
-        });
+        assert_eq!(link_changes(&mut cluster), before, "a lost link would cause an election");
     }
 }
 
