@@ -4,7 +4,7 @@ use std::any::Any;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use kv_router::Call;
+use kv_router::{Call, CallError};
 use kv_types::cluster::Member;
 use kv_types::cluster_time::ClusterTime;
 use kv_types::eventual::{Holdings, Reply};
@@ -17,7 +17,7 @@ use kv_types::values::Output;
 
 use crate::answer::{self, mismatch};
 use crate::join_all;
-use crate::store::{Handle, Store};
+use crate::store::{Handle, Store, StoreError as _};
 
 /// The pause between two questions whether all shards follow a change.
 const PAUSE: Duration = Duration::from_millis(25);
@@ -56,9 +56,15 @@ pub async fn holdings<S: Store>(
         async move {
             // After a lost or unmounted disk, two members have one address, and either may be the one that runs.
             if is_shared {
-                let status = store.call(Call::Status { address: address.clone() }).await.ok()?;
-                if answer::status(status).node != node {
-                    return None;
+                match store
+                    .call(Call::Status { address: address.clone() })
+                    .await
+                    .map(answer::status)
+                {
+                    Ok(status) if status.node == node => {}
+                    // `kv-node salvage` speaks for all members, and has no status.
+                    Err(error) if matches!(error.call_error(), Some(CallError::Refused(_))) => {}
+                    _ => return None,
                 }
             }
             match answer::eventual(store.call(Call::Holdings(address, id)).await.ok()?) {
