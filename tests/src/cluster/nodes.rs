@@ -73,7 +73,8 @@ impl Cluster {
         let usual: Command = self.command(at);
         let reserve: String = reserve_mib.to_string();
         let mut arguments: Vec<&std::ffi::OsStr> = usual.get_args().collect();
-        let option = arguments.iter().position(|it| *it == "--disk-reserve").unwrap();
+        let option =
+            arguments.iter().position(|it| *it == "--disk-reserve").expect("every node has one");
         arguments[option + 1] = reserve.as_ref();
         let mut command = build::kv_node();
         command.args(arguments);
