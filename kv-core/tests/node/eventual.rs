@@ -126,6 +126,26 @@ fn a_node_that_stands_in_keeps_the_write_over_a_restart_until_all_homes_have_it(
     assert_eq!(cluster.node(other).report().stray_count, 0);
 }
 
+#[test]
+fn a_key_is_unavailable_rather_than_missing_while_all_its_replicas_are_down() {
+    let (mut cluster, key, [first, second, other]) = start();
+    run(&mut cluster, &key, (first, 2), StringOp::Add(1)).unwrap();
+    [first, second].into_iter().for_each(|node| cluster.stop(node));
+    // At first the third node still takes the replicas for reachable.
+    for _ in 0..2 {
+        let result = run(&mut cluster, &key, (other, 1), StringOp::Get);
+        let Err(CallError::Unavailable { last: Some(refusal) }) = result else {
+            panic!("{result:?}")
+        };
+        assert!(matches!(refusal, Refusal::Other { code: Refusal::NO_REPLICA, .. }), "{refusal}");
+        cluster.run(WHILE);
+    }
+
+    // What is written during the outage can be read.
+    run(&mut cluster, &key, (other, 1), StringOp::Add(1)).unwrap();
+    assert!(has_it(&mut cluster, &key, other));
+}
+
 fn fill(cluster: &mut Cluster, node: NodeId) {
     cluster.input(node, Input::Stored(StorageReply::Space { is_full: true }));
     cluster.input(node, Input::Stored(StorageReply::Scarce { is_scarce: true }));

@@ -120,6 +120,29 @@ fn a_leaving_node_hands_its_keys_over_and_a_dead_one_needs_force() {
     assert_eq!(settle(3).nodes.values().map(|it| it.keys).sum::<u64>(), 4_000);
 }
 
+#[test]
+fn a_stored_key_is_never_reported_missing_while_its_only_replica_is_down() {
+    let mut cluster = Cluster::builder(3).options(&["--shards", "16"]).start();
+    let cache: Client = create(&cluster, "cache", "--replicas 1");
+    let keys: Vec<String> = (0..100).map(|number| format!("k{number}")).collect();
+    keys.iter().for_each(|key| _ = cache.put(key.clone(), "v").unwrap());
+    cluster.kill(1);
+    let mut unavailable: Vec<&String> = Vec::new();
+    for key in &keys {
+        match cache.get(key.clone()) {
+            Ok(found) => assert!(found.is_some(), "{key} is reported missing"),
+            Err(error) => {
+                assert!(error.is_retryable(), "{error}");
+                unavailable.push(key);
+            }
+        }
+    }
+    let key: &str = unavailable.first().expect("the node had keys");
+    cluster.kv(&format!("--keyspace cache get {key}")).exits(3).says("no replica of the key");
+    cache.put(key.to_owned(), "new").unwrap();
+    assert!(cache.get(key.to_owned()).unwrap().is_some());
+}
+
 fn start_with_a_full_disk(cluster: &mut Cluster, at: usize) {
     // The largest reserve is 1 TiB, which is more than the data directory has.
     cluster.restart_with_reserve(at, 1 << 20);

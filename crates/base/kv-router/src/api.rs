@@ -196,7 +196,8 @@ pub enum CallError {
     /// The deadline passed after an administrative request was sent. *It may have taken effect.* It is safe to retry.
     #[error("the request was sent but not confirmed; it is safe to retry")]
     AdminUnknown,
-    /// The deadline passed before the request took effect. *Nothing was changed.*
+    /// The deadline passed before the request took effect, or no replica of an eventual key is reachable. *Nothing was
+    /// changed.*
     #[error("no node could serve the request in time{}", last_answer(last.as_ref()))]
     Unavailable {
         /// The last rejection received from a node, if any.

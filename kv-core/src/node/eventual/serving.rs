@@ -76,6 +76,18 @@ fn unknown(text: impl Into<alloc::string::String>) -> Refusal {
     Refusal::Other { code: Refusal::TOO_FEW, class: RefusalClass::Unknown, text: text.into() }
 }
 
+/// The refusal of a read that no home has answered. If one is merely slow, the client should keep trying.
+fn without_replica(work: &Work) -> Refusal {
+    if work.nodes.len() < work.asked_count {
+        return elsewhere("no replica of the key responded in time");
+    }
+    Refusal::Other {
+        code: Refusal::NO_REPLICA,
+        class: RefusalClass::AgainElsewhere,
+        text: "no replica of the key is reachable, so it is unknown whether the key exists".into(),
+    }
+}
+
 impl Eventual {
     fn ticket(&self, core: &Core) -> Ticket {
         Ticket {
@@ -385,6 +397,9 @@ impl Eventual {
             State::Read(.., round) if round.saturating_add(2) < self.progress.round => {
                 Err(Refusal::Overloaded)
             }
+            State::Read(..) if has_quorum && has_all && self.has_learned_nothing(&work) => {
+                Err(without_replica(&work))
+            }
             State::Read(action, cells, round) if has_quorum && has_all => {
                 let cell = self.repair_cells(core, &work.key, (&work.nodes, &cells), round);
                 cell.read(&work.key, &action, Timestamp::at_millis(self.time_ms(core)))
@@ -403,6 +418,15 @@ impl Eventual {
             ),
             Err(refusal) => core.reply(handle, ClientReply::Refused(refusal)),
         }
+    }
+
+    /// Returns true if a read has found no cell and heard from no home. Other nodes store a key only if it was written
+    /// during an outage, so "not found" would be a guess, and a client might overwrite the key because of it.
+    fn has_learned_nothing(&self, work: &Work) -> bool {
+        planted!(StandInReportsMissingKey, return false);
+        let State::Read(_, cells, _) = &work.state else { return false };
+        cells.iter().all(Bytes::is_empty)
+            && !self.stored.catalog.homes_of(&work.key).iter().any(|home| work.nodes.contains(home))
     }
 
     /// Merges the cells of a read, and gives the result to each home that had less.

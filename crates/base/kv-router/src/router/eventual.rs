@@ -7,6 +7,7 @@
 use alloc::vec::Vec;
 use core::time::Duration;
 
+use kv_types::cluster::ClusterMap;
 use kv_types::eventual::{Reply, Request, Subject, Ticket};
 use kv_types::id::{Address, RequestId, SessionId, Timestamp};
 use kv_types::wire::{ClientRequest, Refusal, RefusalClass, RequestFrame};
@@ -49,11 +50,9 @@ impl Router {
         self.probe_silent();
     }
 
-    fn home_for(&mut self, id: CallId, subject: &Subject) -> Address {
-        let (Some(map), Some(job)) = (&self.map, self.jobs.get(&id)) else {
-            return self.any_endpoint(id);
-        };
-        let order: Vec<&Address> = match self.homes.placements.get(&subject.key().keyspace) {
+    /// The nodes that may serve a subject, best first.
+    fn candidates<'a>(&'a self, map: &'a ClusterMap, subject: &Subject) -> Vec<&'a Address> {
+        match self.homes.placements.get(&subject.key().keyspace) {
             Some(placement) => {
                 let mut nodes = placement.ring.preference(subject.shard(map.shard_count()));
                 if let Subject::Page { .. } = subject {
@@ -62,7 +61,14 @@ impl Router {
                 nodes.into_iter().filter_map(|node| Some(&map.member(node)?.address)).collect()
             }
             None => self.config.endpoints.iter().chain(&self.members).collect(),
+        }
+    }
+
+    fn home_for(&mut self, id: CallId, subject: &Subject) -> Address {
+        let (Some(map), Some(job)) = (&self.map, self.jobs.get(&id)) else {
+            return self.any_endpoint(id);
         };
+        let order: Vec<&Address> = self.candidates(map, subject);
         let failed = job.trip.as_ref().map_or(&[][..], |trip| &trip.failed);
         let rank = |node: &&Address| {
             (failed.iter().position(|it| it == *node), self.homes.silent.contains_key(*node))
@@ -113,6 +119,11 @@ impl Router {
     }
 
     pub(super) fn on_eventual_refusal(&mut self, id: CallId, refusal: Refusal) {
+        let lacks_replica = matches!(refusal, Refusal::Other { code: Refusal::NO_REPLICA, .. });
+        if lacks_replica && !self.has_untried_node(id) {
+            // These keyspaces are chosen for not waiting, and a cache can treat this error as a miss.
+            return self.finish(id, Err(CallError::Unavailable { last: Some(refusal) }));
+        }
         let Some(job) = self.jobs.get_mut(&id) else { return };
         let may_have_run = matches!(
             refusal,
@@ -133,6 +144,19 @@ impl Router {
         } else {
             self.finish(id, Err(self.eventual_doubt(id).unwrap_or(CallError::Refused(refusal))));
         }
+    }
+
+    /// Returns whether a node that is not silent has yet to be asked, besides the one that has just answered.
+    fn has_untried_node(&self, id: CallId) -> bool {
+        let (Some(map), Some(job)) = (&self.map, self.jobs.get(&id)) else { return false };
+        let (Stage::Sent { to, .. }, Some(trip), Some(subject)) =
+            (&job.stage, &job.trip, job.subject())
+        else {
+            return false;
+        };
+        let is_tried = |node: &Address| node == to || trip.failed.contains(node);
+        let order: Vec<&Address> = self.candidates(map, &subject);
+        order.into_iter().any(|node| !is_tried(node) && !self.homes.silent.contains_key(node))
     }
 
     /// The error of a write that an earlier attempt may have carried out.

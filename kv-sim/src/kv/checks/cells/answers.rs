@@ -202,6 +202,7 @@ impl Observer {
                 }
                 return;
             }
+            Refusal::Other { code: Refusal::NO_REPLICA, .. } => return self.judge_isolation(open),
             Refusal::Other { code, .. } => ErrorKind::from_code(*code),
             Refusal::TooLarge { .. } => Some(ErrorKind::TooLarge),
             _ => None,
@@ -233,6 +234,17 @@ impl Observer {
             .judge(check, is_right, || format!("{} rejects {open} with {refusal:?}", self.me));
     }
 
+    /// Only a read may fail for lack of a replica, and only if none was within reach.
+    fn judge_isolation(&mut self, open: &Open) {
+        let catalog = &open.begun.1.catalog;
+        let has_moved: bool = catalog.ring != self.disks[&self.me].summary.catalog.ring;
+        let is_near = |home: &NodeId| open.reached.contains(home) && self.reaches(*home);
+        let is_isolated: bool = has_moved || !catalog.homes_of(open.key()).iter().any(is_near);
+        self.verdicts.judge("eventual-quorums", open.write.is_none() && is_isolated, || {
+            format!("{} finds no replica for {open}", self.me)
+        });
+    }
+
     /// Quorums overlap because they consist of homes while these are within reach.
     fn judge_quorum(&mut self, open: &Open, nodes: &[NodeId]) {
         let (begun_at, LocalSummary { catalog, .. }) = &open.begun;
@@ -252,6 +264,11 @@ impl Observer {
             let is_heard = |filler: &NodeId| nodes.contains(filler) || !self.reaches(*filler);
             holds &= open.write.is_some() || open.fillers.iter().all(is_heard);
         }
+        // A key that only other nodes lack may well exist.
+        let homes: Vec<NodeId> = self.disks[&self.me].summary.catalog.homes_of(open.key());
+        let has_cell =
+            |node: &NodeId| open.held.get(node).into_iter().flatten().any(|cell| !cell.is_empty());
+        holds &= open.write.is_some() || nodes.iter().any(|it| homes.contains(it) || has_cell(it));
         self.verdicts.judge("eventual-quorums", holds, || {
             format!("{} accepts {nodes:?} as a quorum for {open}", self.me)
         });

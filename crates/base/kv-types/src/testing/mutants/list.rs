@@ -844,4 +844,6 @@ declare_mutants! {
     MonotonicJumpTrusted = "monotonic-jump-trusted",
     /// After such a jump, cluster time catches up with the median of clocks that disagree.
     GapCountsUnconfirmed = "gap-counts-unconfirmed",
+    /// A read of an eventual keyspace reports a key as missing although none of its replicas has answered.
+    StandInReportsMissingKey = "stand-in-reports-missing-key",
 }
