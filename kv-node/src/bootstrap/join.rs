@@ -199,7 +199,7 @@ impl Joiner {
                 self.begin_round();
                 continue;
             }
-            let timeout = self.paused_until.or(self.router.as_ref().and_then(Router::poll_timeout));
+            let timeout = self.paused_until.or_else(|| self.router.as_ref()?.poll_timeout());
             let pause = timeout.map_or(FAR_AWAY, |at| at.saturating_since(self.clock.now()));
             tokio::select! {
                 () = &mut *shutdown => return Ok(None),
