@@ -308,6 +308,9 @@ impl Failure {
                 CallError::Refused(Refusal::Other { code: Refusal::LIMITED, .. }) => {
                     return "Wait, then retry.";
                 }
+                CallError::Unavailable {
+                    last: Some(Refusal::Other { code: Refusal::NO_REPLICA, .. }),
+                } => return "'kv keyspace status NAME' shows the nodes that are down.",
                 _ => {}
             }
         }

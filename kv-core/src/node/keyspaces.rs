@@ -10,11 +10,13 @@
 //! **May touch:** the logs of replicas that lead, for entries of the catalog.
 
 use alloc::collections::BTreeMap;
-use alloc::string::String;
+use alloc::format;
+use alloc::string::{String, ToString};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::time::Duration;
 
+use super::members::admin::reachable;
 use super::shared::Core;
 use super::shared::waiting::Hold;
 use super::{Event, Output};
@@ -199,6 +201,7 @@ pub(super) fn change_keyspace(
     change.check()?;
     change.check_allowed()?;
     core.check_session(request.session)?;
+    check_copyable(core, &change)?;
     // A new leader may not have applied the raise yet.
     let is_raised = core.replicas.get(&ShardId::META).is_some_and(|meta| {
         meta.level >= Level::UNDROP
@@ -210,6 +213,36 @@ pub(super) fn change_keyspace(
         change = KeyspaceChange::Drop(name.clone());
     }
     core.propose(ShardId::META, handle.into(), &Command::ChangeKeyspace { request, change })
+}
+
+/// Refuses further replicas of keys that have no reachable one. They would stay empty, and after a restart they could
+/// not tell that they are.
+fn check_copyable(core: &Core, change: &KeyspaceChange) -> Result<(), Refusal> {
+    let KeyspaceChange::Alter(name, settings) = change else { return Ok(()) };
+    let Some(meta) = core.summary(ShardId::META).filter(|_| core.is_meta_leader()) else {
+        return Ok(());
+    };
+    let Some(keyspace) = meta.catalog.eventual().find(|keyspace| keyspace.name == *name) else {
+        return Ok(());
+    };
+    let count = u64::from(keyspace.count(Setting::Replicas));
+    if !settings.iter().any(|it| matches!(it, Setting::Replicas(Some(new)) if *new > count)) {
+        return Ok(());
+    }
+    let reachable = reachable(core);
+    let shards = (1..=meta.catalog.ring.shard_count).map(ShardId);
+    let mut replicas = shards.map(|shard| meta.catalog.homes(keyspace.id, shard));
+    let Some(lost) = replicas.find(|nodes| !nodes.iter().any(|node| reachable.contains(node)))
+    else {
+        return Ok(());
+    };
+    let names: Vec<String> = lost.iter().map(ToString::to_string).collect();
+    let text = format!(
+        "some keys of '{name}' cannot be copied, because all their replicas are unreachable ({}); restart one of \
+         these nodes first, or remove them with --force",
+        names.join(", ")
+    );
+    Err(Refusal::last(Refusal::NO_REPLICA, text))
 }
 
 /// Proposes a version of the catalog, once in a term.

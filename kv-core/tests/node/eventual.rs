@@ -5,35 +5,41 @@ use std::time::Duration;
 use kv_core::client::{Answer, Call, CallError};
 use kv_core::eventual::{Action, Body, Reply, Request, Served, Subject};
 use kv_core::id::{NodeId, ShardId};
-use kv_core::keyspace::{KeyspaceChange, Setting};
+use kv_core::keyspace::{Catalog, KeyspaceChange, Setting};
 use kv_core::node::Input;
 use kv_core::op::{Direction, Key, KeyRange, PageLimit};
 use kv_core::storage::StorageReply;
-use kv_core::values::{Op, Output, StringOp};
+use kv_core::values::{Expiry, KeyOp, Lifetime, Only, Op, Output, StringOp, When};
 use kv_core::wire::{AdminRequest, ClientReply, ClientRequest, PeerMessage, Refusal};
 
 use super::support::{Cluster, address};
-use super::upgrade::upgrade;
+use super::upgrade::{add_member, upgrade};
 
 const WHILE: Duration = Duration::from_secs(6);
 
 /// A key of a keyspace with two replicas, its homes, and the third node.
 fn start() -> (Cluster, Key, [NodeId; 3]) {
+    let (cluster, key) = start_with(&[Setting::Replicas(Some(2))]);
+    let homes = homes_of(&cluster, NodeId(1), &key);
+    (cluster, key, [homes[0], homes[1], NodeId(6 - homes[0].0 - homes[1].0)])
+}
+
+fn homes_of(cluster: &Cluster, node: NodeId, key: &Key) -> Vec<NodeId> {
+    cluster.node(node).local_summary().catalog.homes_of(key)
+}
+
+fn start_with(settings: &[Setting]) -> (Cluster, Key) {
     let mut cluster = Cluster::formed(3);
     upgrade(&mut cluster);
     assert!(
         cluster
-            .call(Call::ChangeKeyspace(KeyspaceChange::Create(
-                "e".into(),
-                vec![Setting::Replicas(Some(2))]
-            )))
+            .call(Call::ChangeKeyspace(KeyspaceChange::Create("e".into(), settings.into())))
             .is_ok()
     );
     cluster.run(WHILE);
     let catalog = &cluster.node(NodeId(1)).local_summary().catalog;
     let key = Key { keyspace: catalog.keyspaces[0].id, ..Key::new("k") };
-    let homes = catalog.homes_of(&key);
-    (cluster, key, [homes[0], homes[1], NodeId(6 - homes[0].0 - homes[1].0)])
+    (cluster, key)
 }
 
 fn run(
@@ -42,11 +48,16 @@ fn run(
     (node, quorum): (NodeId, u32),
     op: StringOp,
 ) -> Result<Served, CallError> {
-    let subject = Subject::Key {
-        key: key.clone(),
-        action: Action::Run(Op::String(op)),
-        quorum: Some(quorum),
-    };
+    run_op(cluster, key, (node, quorum), Op::String(op))
+}
+
+fn run_op(
+    cluster: &mut Cluster,
+    key: &Key,
+    (node, quorum): (NodeId, u32),
+    op: Op,
+) -> Result<Served, CallError> {
+    let subject = Subject::Key { key: key.clone(), action: Action::Run(op), quorum: Some(quorum) };
     let Answer::Eventual(reply) =
         cluster.call(Call::Eventual(subject.into(), Some(address(node))))?
     else {
@@ -126,6 +137,12 @@ fn a_node_that_stands_in_keeps_the_write_over_a_restart_until_all_homes_have_it(
     assert_eq!(cluster.node(other).report().stray_count, 0);
 }
 
+#[track_caller]
+fn lacks_replica(result: Result<Served, CallError>) {
+    let Err(CallError::Unavailable { last: Some(refusal) }) = result else { panic!("{result:?}") };
+    assert!(matches!(refusal, Refusal::Other { code: Refusal::NO_REPLICA, .. }), "{refusal}");
+}
+
 #[test]
 fn a_key_is_unavailable_rather_than_missing_while_all_its_replicas_are_down() {
     let (mut cluster, key, [first, second, other]) = start();
@@ -133,17 +150,111 @@ fn a_key_is_unavailable_rather_than_missing_while_all_its_replicas_are_down() {
     [first, second].into_iter().for_each(|node| cluster.stop(node));
     // At first the third node still takes the replicas for reachable.
     for _ in 0..2 {
-        let result = run(&mut cluster, &key, (other, 1), StringOp::Get);
-        let Err(CallError::Unavailable { last: Some(refusal) }) = result else {
-            panic!("{result:?}")
-        };
-        assert!(matches!(refusal, Refusal::Other { code: Refusal::NO_REPLICA, .. }), "{refusal}");
+        lacks_replica(run(&mut cluster, &key, (other, 1), StringOp::Get));
         cluster.run(WHILE);
     }
 
     // What is written during the outage can be read.
     run(&mut cluster, &key, (other, 1), StringOp::Add(1)).unwrap();
     assert!(has_it(&mut cluster, &key, other));
+}
+
+/// Returns whether a node answers a scan of the shard of a key.
+fn scans(cluster: &mut Cluster, key: &Key, node: NodeId) -> bool {
+    let shard = kv_core::ring::shard_of(key, cluster.node(node).map().unwrap().shard_count());
+    let (range, limit) = (KeyRange::from(..).within(key.keyspace), PageLimit::MAX);
+    let subject = Subject::Page { shard, range, limit, direction: Direction::Forward, heads: None };
+    let work = Request::Work { epoch: u64::MAX, subject, write: None };
+    let handle = cluster.ask(node, ClientRequest::Eventual(work.into()));
+    cluster.run(Duration::from_millis(100));
+    !matches!(cluster.replies[&handle], ClientReply::Refused(_))
+}
+
+#[test]
+fn a_node_that_joins_during_an_outage_cannot_tell_that_a_key_is_missing() {
+    let (mut cluster, key) = start_with(&[Setting::Replicas(Some(1))]);
+    let mut grown = Catalog::clone(&cluster.node(NodeId(1)).local_summary().catalog);
+    grown.ring.active.push(NodeId(4));
+    let mut keys = (0..100).map(|number| Key { bytes: number.to_string().into(), ..key });
+    let key = keys.find(|key| grown.homes_of(key) == [NodeId(4)]).unwrap();
+    let former = homes_of(&cluster, NodeId(1), &key)[0];
+    run(&mut cluster, &key, (former, 1), StringOp::Add(1)).unwrap();
+    cluster.stop(former);
+    cluster.run(WHILE);
+    let new = add_member(&mut cluster, 4);
+    for _ in 0..2 {
+        cluster.run(WHILE);
+        for node in (1..=4).map(NodeId).filter(|node| *node != former) {
+            lacks_replica(run(&mut cluster, &key, (node, 1), StringOp::Get));
+        }
+        assert!(!scans(&mut cluster, &key, new));
+        cluster.stop(new);
+        cluster.start(new);
+    }
+    cluster.start(former);
+    cluster.run(5 * WHILE);
+    assert!(has_it(&mut cluster, &key, new));
+
+    // Once the keys have moved, the former replica does not matter, even after a restart.
+    [former, new].into_iter().for_each(|node| cluster.stop(node));
+    cluster.start(new);
+    cluster.run(WHILE);
+    assert!(scans(&mut cluster, &key, new));
+}
+
+#[test]
+fn more_replicas_do_not_hide_that_the_only_copy_is_down() {
+    let (mut cluster, key) = start_with(&[Setting::Replicas(Some(1))]);
+    let raise = |count: u64| {
+        Call::ChangeKeyspace(KeyspaceChange::Alter(
+            "e".into(),
+            vec![Setting::Replicas(Some(count))],
+        ))
+    };
+    let home = homes_of(&cluster, NodeId(1), &key)[0];
+    let other = NodeId(home.0 % 3 + 1);
+    run(&mut cluster, &key, (home, 1), StringOp::Add(1)).unwrap();
+    cluster.stop(home);
+    cluster.run(WHILE);
+    let result = cluster.call(raise(3));
+    assert!(
+        matches!(result, Err(CallError::Refused(Refusal::Other { code: Refusal::NO_REPLICA, .. }))),
+        "{result:?}"
+    );
+
+    // The node fails after the change, but before it has sent its keys.
+    cluster.start(home);
+    cluster.run(WHILE);
+    lose(&mut cluster, |body| matches!(body, Body::Compare(_)));
+    cluster.call(raise(3)).unwrap();
+    cluster.stop(home);
+    lose(&mut cluster, |_| false);
+    cluster.run(WHILE);
+    assert_eq!(homes_of(&cluster, other, &key).len(), 3);
+    lacks_replica(run(&mut cluster, &key, (other, 1), StringOp::Get));
+    assert!(!scans(&mut cluster, &key, other));
+}
+
+#[test]
+fn a_write_that_needs_the_value_is_left_to_a_replica() {
+    let expire = KeyOp::Expire(Expiry::After(3_600_000), When::Always);
+    for (siblings, op) in [(None, expire), (Some(Setting::Siblings), KeyOp::Delete)] {
+        let settings = Vec::from_iter(siblings.into_iter().chain([Setting::Replicas(Some(1))]));
+        let (mut cluster, key) = start_with(&settings);
+        let home = homes_of(&cluster, NodeId(1), &key)[0];
+        let other = (NodeId(home.0 % 3 + 1), 1);
+        let put = StringOp::Set("v".into(), Only::Always, Lifetime::Default);
+        run(&mut cluster, &key, (home, 1), put).unwrap();
+        cluster.stop(home);
+        cluster.run(WHILE);
+        // After this read, the client no longer tries the silent node, which would leave a write in doubt.
+        lacks_replica(run(&mut cluster, &key, other, StringOp::Get));
+        lacks_replica(run_op(&mut cluster, &key, other, Op::Key(op.clone())));
+        cluster.start(home);
+        cluster.run(WHILE);
+        let served = run_op(&mut cluster, &key, other, Op::Key(op)).unwrap();
+        assert_eq!(served.effect.output, true.into());
+    }
 }
 
 fn fill(cluster: &mut Cluster, node: NodeId) {
@@ -154,16 +265,7 @@ fn fill(cluster: &mut Cluster, node: NodeId) {
 #[test]
 fn a_full_node_leaves_scans_to_a_home_that_has_the_writes() {
     let (mut cluster, key, [first, second, _]) = start();
-    let shard = kv_core::ring::shard_of(&key, cluster.node(first).map().unwrap().shard_count());
-    let answers_scan = |cluster: &mut Cluster, node: NodeId| {
-        let (range, limit) = (KeyRange::from(..).within(key.keyspace), PageLimit::MAX);
-        let subject =
-            Subject::Page { shard, range, limit, direction: Direction::Forward, heads: None };
-        let work = Request::Work { epoch: u64::MAX, subject, write: None };
-        let handle = cluster.ask(node, ClientRequest::Eventual(work.into()));
-        cluster.run(Duration::from_millis(100));
-        !matches!(cluster.replies[&handle], ClientReply::Refused(_))
-    };
+    let answers_scan = |cluster: &mut Cluster, node: NodeId| scans(cluster, &key, node);
     fill(&mut cluster, first);
     cluster.run(WHILE);
     assert!(answers_scan(&mut cluster, first));

@@ -176,19 +176,25 @@ fn number_of_replicas_changes_while_the_cluster_serves() {
     }
 }
 
+/// Starts a node of this release as a new member.
+pub(crate) fn add_member(cluster: &mut Cluster, number: u64) -> NodeId {
+    let call = Call::AddMember {
+        incarnation: Incarnation(500 + number),
+        address: address(NodeId(number)),
+        newest: Level::NEWEST,
+    };
+    let Ok(Answer::MemberAdded(added)) = cluster.call(call) else { panic!("it can join") };
+    cluster.add_process(added.id, Incarnation(500 + number), added.cluster, added.map);
+    added.id
+}
+
 #[test]
 fn cluster_that_grows_from_one_node_keeps_copies() {
     let mut cluster = Cluster::formed(1);
     upgrade(&mut cluster);
     assert_eq!(cluster.map_of(NodeId(1)).replica_count, 1);
     for number in [2, 3] {
-        let call = Call::AddMember {
-            incarnation: Incarnation(500 + number),
-            address: address(NodeId(number)),
-            newest: Level::NEWEST,
-        };
-        let Ok(Answer::MemberAdded(added)) = cluster.call(call) else { panic!("it can join") };
-        cluster.add_process(added.id, Incarnation(500 + number), added.cluster, added.map);
+        add_member(&mut cluster, number);
     }
     cluster.run(Duration::from_secs(20));
     let map = cluster.map_of(NodeId(1));

@@ -365,6 +365,7 @@ pub(super) const ALL: &[Mutant] = mutants! {
     Core::ReadQuorumShort: "eventual/mixed", 0, "eventual-quorums";
     Core::OwnQuorumIgnored: "eventual/mixed", 0, "eventual-quorums";
     Core::StandInReportsMissingKey: "eventual/partitions", 0, "eventual-quorums";
+    Core::NewReplicaReportsMissingKey: "eventual/moves", 0, "eventual-quorums";
     Core::RaiseBegunTooEarly: "upgrade/rolling", 0, "levels";
     Core::ReadyRaiseRefused: "upgrade/rolling", 0, "levels";
     Core::OnePollSuffices: "txn/crowded", 0, "transaction-steps";

@@ -139,8 +139,20 @@ fn a_stored_key_is_never_reported_missing_while_its_only_replica_is_down() {
     }
     let key: &str = unavailable.first().expect("the node had keys");
     cluster.kv(&format!("--keyspace cache get {key}")).exits(3).says("no replica of the key");
+    cluster.kv(&format!("--keyspace cache expire {key} 1h")).exits(3);
     cache.put(key.to_owned(), "new").unwrap();
     assert!(cache.get(key.to_owned()).unwrap().is_some());
+
+    // Removing a member says nothing about the others.
+    let key: &str = unavailable[1];
+    cache.set(key.to_owned()).remove(["a"]).unwrap();
+    assert!(cache.set(key.to_owned()).len().unwrap_err().is_retryable());
+
+    // An import reads the types of its keys first.
+    cluster.client().set(key.to_owned()).add(["b"]).unwrap();
+    let exported: String = cluster.kv("export").succeeds().all();
+    cluster.kv("--keyspace cache import -").input(&exported).succeeds();
+    assert!(cache.set(key.to_owned()).contains("b").unwrap());
 }
 
 fn start_with_a_full_disk(cluster: &mut Cluster, at: usize) {

@@ -198,7 +198,7 @@ pub enum CallError {
     AdminUnknown,
     /// The deadline passed before the request took effect, or no replica of an eventual key is reachable. *Nothing was
     /// changed.*
-    #[error("no node could serve the request in time{}", last_answer(last.as_ref()))]
+    #[error("{}", unavailable(last.as_ref()))]
     Unavailable {
         /// The last rejection received from a node, if any.
         last: Option<Refusal>,
@@ -264,6 +264,11 @@ pub enum RouterOutput {
     },
 }
 
-fn last_answer(last: Option<&Refusal>) -> String {
-    last.map(|last| format!(" (last response: {last})")).unwrap_or_default()
+fn unavailable(last: Option<&Refusal>) -> String {
+    const TIMED_OUT: &str = "no node could serve the request in time";
+    match last {
+        Some(Refusal::Other { code: Refusal::NO_REPLICA, text, .. }) => text.clone(),
+        Some(last) => format!("{TIMED_OUT} (last response: {last})"),
+        None => TIMED_OUT.into(),
+    }
 }

@@ -14,7 +14,7 @@ use kv_types::index::SchemaView;
 use kv_types::level::FormatLevel;
 use kv_types::op::{Direction, Key, KeyRange, PageLimit, Row};
 use kv_types::read::Inspection;
-use kv_types::values::{Op, Output};
+use kv_types::values::{KeyOp, Op, Output};
 use kv_types::wire::Refusal;
 use serde::de::DeserializeOwned;
 
@@ -98,6 +98,18 @@ impl<S: Handle> Cluster<S> {
             return self.act(key, Action::Run(op)).await;
         }
         self.store.call(Call::Run { key: key.clone(), op: op.into(), at }).await.and_then(output)
+    }
+
+    /// Reads what an import adds to. An eventual keyspace takes writes while all replicas of a key are down, so the key
+    /// counts as new then.
+    pub(crate) async fn peek(&self, key: &Key, op: KeyOp) -> Result<Output, S::Error> {
+        let result = self.run(key, Op::Key(op), None).await;
+        match result.as_ref().err().and_then(StoreError::call_error) {
+            Some(CallError::Unavailable {
+                last: Some(Refusal::Other { code: Refusal::NO_REPLICA, .. }),
+            }) => Ok(Output::None),
+            _ => result,
+        }
     }
 
     /// Asks one shard about a snapshot. Returns none if its leader is too old to know the question.

@@ -10,7 +10,7 @@ use kv_task::Handle;
 use kv_types::id::KeyspaceId;
 use kv_types::op::Key;
 use kv_types::planted;
-use kv_types::values::{KeyOp, Kind, Op, Output};
+use kv_types::values::{KeyOp, Kind, Output};
 
 use crate::cluster::{Cluster, side_by_side};
 use crate::record::{Record, quoted};
@@ -49,7 +49,7 @@ impl Kinds {
         let kinds = &Mutex::new(&mut self.0);
         let read = |bytes: Bytes| async move {
             let key = Key { keyspace, bytes };
-            if let Output::Kind(kind) = cluster.run(&key, Op::Key(KeyOp::Kind), None).await?
+            if let Output::Kind(kind) = cluster.peek(&key, KeyOp::Kind).await?
                 && !planted!(StoredKindsIgnored)
             {
                 kinds.lock().unwrap_or_else(PoisonError::into_inner).insert(key.bytes, Some(kind));

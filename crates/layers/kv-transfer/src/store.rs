@@ -65,7 +65,7 @@ impl ImportOptions {
         if !self.skips_default_ttl || records.first().is_some_and(replaces) {
             return Ok(self);
         }
-        let ttl: Output = cluster.run(key, Op::Key(KeyOp::Ttl), None).await?;
+        let ttl: Output = cluster.peek(key, KeyOp::Ttl).await?;
         Ok(Self { skips_default_ttl: !matches!(ttl, Output::Int(0..)), ..self })
     }
 }

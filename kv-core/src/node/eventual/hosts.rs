@@ -83,7 +83,8 @@ impl Eventual {
                     peer.passed.is_some_and(|it| it.round == round || planted!(OldPassEndsRound))
                 })
                 .then_some(round),
-            wants_rounds: stored.due_round.is_some() || round == 0,
+            // Only a clean round shows that new replicas have their keys.
+            wants_rounds: stored.due_round.is_some() || round <= stored.progress.dirty,
             is_emptied: is_empty && stored.catalog.ring.leaving.contains(&core.config.id),
             ..Beacon::default()
         }

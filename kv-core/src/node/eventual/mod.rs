@@ -6,6 +6,7 @@
 //!
 //! **May touch:** the local log and its reads; the log of the meta group, to let a host go.
 
+mod absence;
 mod hosts;
 mod invariants;
 mod log;
@@ -61,6 +62,8 @@ pub(super) struct Eventual {
     progress: Progress,
     round_since: Instant,
     peers: SortedMap<NodeId, Peer>,
+    /// The keyspaces whose new replicas may still lack keys, each with its lowest replication factor since then.
+    moving: BTreeMap<KeyspaceId, usize>,
     work: BTreeMap<RequestHandle, Work>,
     /// The attempts whose tickets are still valid, by end, client and sequence.
     attempts: BTreeSet<(u64, u64, u64)>,
@@ -123,6 +126,7 @@ impl Eventual {
         if self.stored.progress.round != before.progress.round {
             self.round_since = now;
         }
+        self.track_moves(&before.catalog);
         if self.epoch() != before.catalog.ring.epoch {
             let others = self.stored.catalog.ring.hosts().filter(|node| *node != core.config.id);
             self.peers = others

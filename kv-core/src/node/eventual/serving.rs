@@ -14,7 +14,7 @@ use bytes::Bytes;
 
 use super::Eventual;
 use super::log::Purpose;
-use super::peer::Errand;
+use super::peer::{Errand, Peer};
 use crate::eventual::{
     Action, Body, Cell, Cells, Effect, Holdings, Origin, Placement, Refused, Reply, Request,
     Served, Subject, Sum, Ticket,
@@ -27,7 +27,7 @@ use crate::node::shared::checks::{check_bounds, check_size};
 use crate::observe::Stage;
 use crate::op::{KEY_BYTES_MAX, Key};
 use crate::time::Instant;
-use crate::values::{ErrorKind, ValueError};
+use crate::values::{ErrorKind, KeyOp, Op, ValueError};
 use crate::wire::{ClientReply, Refusal, RefusalClass};
 
 /// The time after which one more node is asked.
@@ -57,8 +57,10 @@ pub(super) struct Work {
 
 #[derive(Debug)]
 enum State {
-    /// A write that is not applied here yet.
-    Logged,
+    /// A write that is not applied here yet, and whether it has no effect on a key without a value.
+    Logged {
+        needs_value: bool,
+    },
     Written(Effect, Cells),
     /// A read, with the cell of each of `nodes`, and the earliest round of these.
     Read(Action, Vec<Bytes>, u64),
@@ -76,9 +78,9 @@ fn unknown(text: impl Into<alloc::string::String>) -> Refusal {
     Refusal::Other { code: Refusal::TOO_FEW, class: RefusalClass::Unknown, text: text.into() }
 }
 
-/// The refusal of a read that no home has answered. If one is merely slow, the client should keep trying.
-fn without_replica(work: &Work) -> Refusal {
-    if work.nodes.len() < work.asked_count {
+/// The refusal of a request that cannot tell whether its key exists. The client keeps trying if a replica may yet answer.
+fn without_replica(may_answer: bool) -> Refusal {
+    if may_answer {
         return elsewhere("no replica of the key responded in time");
     }
     Refusal::Other {
@@ -86,6 +88,12 @@ fn without_replica(work: &Work) -> Refusal {
         class: RefusalClass::AgainElsewhere,
         text: "no replica of the key is reachable, so it is unknown whether the key exists".into(),
     }
+}
+
+/// Returns whether an update does nothing on a node that has no value. Other deletes leave a tombstone in any case.
+fn needs_value(keyspace: &Keyspace, action: &Action) -> bool {
+    matches!(action, Action::Run(Op::Key(KeyOp::Expire(..) | KeyOp::Persist)))
+        || (keyspace.has_siblings() && *action == Action::Run(Op::Key(KeyOp::Delete)))
 }
 
 impl Eventual {
@@ -167,11 +175,12 @@ impl Eventual {
     /// The reachable hosts that have not been through a pass with this process under this ring, or since it refused
     /// their cells. Until then the node may lack whole ranges, and does not answer alone.
     fn fillers(&self, core: &Core) -> impl Iterator<Item = NodeId> {
-        let has_filled = |beacon: crate::eventual::Beacon| beacon.filled == Some(core.rounds.boot);
         let reachable = self.peers.iter().filter(|(_, peer)| peer.is_reachable(core.now));
-        reachable
-            .filter(move |(_, peer)| !peer.beacon(self.epoch()).is_some_and(has_filled))
-            .map(|it| *it.0)
+        reachable.filter(move |(_, peer)| !self.is_filled_by(core, peer)).map(|it| *it.0)
+    }
+
+    pub(super) fn is_filled_by(&self, core: &Core, peer: &Peer) -> bool {
+        peer.beacon(self.epoch()).is_some_and(|beacon| beacon.filled == Some(core.rounds.boot))
     }
 
     /// Returns whether another node should answer the scans of a shard with these homes.
@@ -190,8 +199,8 @@ impl Eventual {
         write: Option<(Origin, Ticket)>,
     ) -> Result<(), Refusal> {
         let (me, stored) = (core.config.id, &self.stored);
-        let mut order =
-            stored.catalog.ring.preference(subject.shard(stored.catalog.ring.shard_count));
+        let shard = subject.shard(stored.catalog.ring.shard_count);
+        let mut order = stored.catalog.ring.preference(shard);
         let place = order.iter().position(|node| *node == me).filter(|_| stored.progress.round > 0);
         let place = place.ok_or_else(|| elsewhere(format!("{me} joins or leaves")))?;
         let home_count = order.len().min(keyspace.count(Setting::Replicas) as usize);
@@ -201,7 +210,10 @@ impl Eventual {
             core.check_span(*shard, range)?;
         }
         let Subject::Key { key, action, quorum } = subject else {
-            if !is_home || self.is_behind(core, &order[..home_count]) {
+            if !is_home
+                || self.is_behind(core, &order[..home_count])
+                || self.is_stranded(core, (keyspace.id, shard), &self.reachable_hosts(core))
+            {
                 return Err(elsewhere(format!("{me} does not have all keys of the shard")));
             }
             self.read_local(
@@ -229,7 +241,7 @@ impl Eventual {
         let (begun_at, widen_at, nodes) = (core.now, core.now + WIDEN_AFTER, Vec::new());
         let mut work = Work {
             key,
-            state: State::Logged,
+            state: State::Logged { needs_value: needs_value(keyspace, &action) },
             quorum,
             spare: order,
             asked_count: 0,
@@ -324,7 +336,7 @@ impl Eventual {
             }
             State::Written(..) if is_me => work.nodes.push(node),
             State::Written(_, cells) if self.push(core, node, cells, waiting) => {}
-            State::Written(..) | State::Logged => return,
+            State::Written(..) | State::Logged { .. } => return,
         }
         work.asked_count += 1;
     }
@@ -336,11 +348,20 @@ impl Eventual {
         result: Result<(Effect, Cells), ValueError>,
     ) {
         let Some(mut work) = self.work.remove(&handle) else { return };
-        work.state = match result {
-            Ok((effect, cells)) => State::Written(effect, cells),
+        let (effect, cells) = match result {
+            Ok(written) => written,
             Err(error) => return core.reply(handle, ClientReply::Refused(error.into())),
         };
         let (me, quorum) = (core.config.id, work.quorum);
+        let is_blank = |cell: &Bytes| Cell::decode(cell, 0).is_some_and(|cell| cell.is_blank());
+        let has_missed = matches!(work.state, State::Logged { needs_value: true })
+            && effect.output == false.into()
+            && cells.cells.values().all(is_blank);
+        if has_missed && !self.can_rule_out(core, &work.key, &[me]) {
+            let may_answer = self.can_rule_out(core, &work.key, &self.reachable_hosts(core));
+            return core.reply(handle, ClientReply::Refused(without_replica(may_answer)));
+        }
+        work.state = State::Written(effect, cells);
         let homes: Vec<NodeId> = self.stored.catalog.homes_of(&work.key);
         if homes.contains(&me) {
             self.involve(core, handle, &mut work, me);
@@ -397,15 +418,16 @@ impl Eventual {
             State::Read(.., round) if round.saturating_add(2) < self.progress.round => {
                 Err(Refusal::Overloaded)
             }
-            State::Read(..) if has_quorum && has_all && self.has_learned_nothing(&work) => {
-                Err(without_replica(&work))
-            }
             State::Read(action, cells, round) if has_quorum && has_all => {
                 let cell = self.repair_cells(core, &work.key, (&work.nodes, &cells), round);
-                cell.read(&work.key, &action, Timestamp::at_millis(self.time_ms(core)))
-                    .map_err(Refusal::from)
+                if cell.is_blank() && !self.can_rule_out(core, &work.key, &work.nodes) {
+                    Err(without_replica(work.nodes.len() < work.asked_count))
+                } else {
+                    let now = Timestamp::at_millis(self.time_ms(core));
+                    cell.read(&work.key, &action, now).map_err(Refusal::from)
+                }
             }
-            State::Logged | State::Written(..) | State::Read(..) => {
+            State::Logged { .. } | State::Written(..) | State::Read(..) => {
                 core.recorder.enter(core.now, handle, Stage::Majority);
                 return drop(self.work.insert(handle, work));
             }
@@ -418,15 +440,6 @@ impl Eventual {
             ),
             Err(refusal) => core.reply(handle, ClientReply::Refused(refusal)),
         }
-    }
-
-    /// Returns true if a read has found no cell and heard from no home. Other nodes store a key only if it was written
-    /// during an outage, so "not found" would be a guess, and a client might overwrite the key because of it.
-    fn has_learned_nothing(&self, work: &Work) -> bool {
-        planted!(StandInReportsMissingKey, return false);
-        let State::Read(_, cells, _) = &work.state else { return false };
-        cells.iter().all(Bytes::is_empty)
-            && !self.stored.catalog.homes_of(&work.key).iter().any(|home| work.nodes.contains(home))
     }
 
     /// Merges the cells of a read, and gives the result to each home that had less.
@@ -485,8 +498,9 @@ impl Eventual {
         let (now, micros) = (core.now, self.ticket(core).micros);
         self.attempts = self.attempts.split_off(&(micros, 0, 0));
         let due = self.work.iter().filter(|(_, work)| work.widen_at <= now);
-        let due =
-            due.map(|(handle, work)| (*handle, work.begun_at, matches!(work.state, State::Logged)));
+        let due = due.map(|(handle, work)| {
+            (*handle, work.begun_at, matches!(work.state, State::Logged { .. }))
+        });
         for (handle, begun_at, is_logged) in due.collect::<Vec<(RequestHandle, Instant, bool)>>() {
             if now >= begun_at + PATIENCE {
                 self.give_up_work(core, handle);

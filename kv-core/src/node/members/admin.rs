@@ -171,7 +171,7 @@ fn check_replica_moves(core: &Core, count: u32) -> Result<(), Refusal> {
 }
 
 /// The nodes from which this one has heard lately, and this node itself.
-fn reachable(core: &Core) -> BTreeSet<NodeId> {
+pub(crate) fn reachable(core: &Core) -> BTreeSet<NodeId> {
     heard_within(core, REACHABLE_WITHIN)
 }
 

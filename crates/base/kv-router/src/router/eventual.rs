@@ -120,10 +120,7 @@ impl Router {
 
     pub(super) fn on_eventual_refusal(&mut self, id: CallId, refusal: Refusal) {
         let lacks_replica = matches!(refusal, Refusal::Other { code: Refusal::NO_REPLICA, .. });
-        if lacks_replica && !self.has_untried_node(id) {
-            // These keyspaces are chosen for not waiting, and a cache can treat this error as a miss.
-            return self.finish(id, Err(CallError::Unavailable { last: Some(refusal) }));
-        }
+        let is_hopeless = lacks_replica && !self.has_untried_node(id);
         let Some(job) = self.jobs.get_mut(&id) else { return };
         let may_have_run = matches!(
             refusal,
@@ -136,7 +133,11 @@ impl Router {
         let is_final = (matches!(refusal, Refusal::NoSpace { .. }) && job.failure_count > 0)
             || matches!(refusal, Refusal::Other { class: RefusalClass::Final, .. })
             || matches!(refusal, Refusal::TooLarge { .. } | Refusal::InvalidStep { .. });
-        if !is_final {
+        if is_hopeless {
+            // These keyspaces are chosen for not waiting, and a cache can treat this error as a miss.
+            let unavailable = CallError::Unavailable { last: Some(refusal) };
+            self.finish(id, Err(self.eventual_doubt(id).unwrap_or(unavailable)));
+        } else if !is_final {
             self.try_next_home(id, false);
         } else if let Goal::Part(part) = &job.goal {
             let call = part.call;

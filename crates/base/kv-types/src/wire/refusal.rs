@@ -201,7 +201,7 @@ impl Refusal {
     pub const WRONG_ZONE: u16 = 12;
     /// Error code: the nodes' clocks do not confirm the time to which cluster time was to be stepped.
     pub const DOUBTFUL_TIME: u16 = 13;
-    /// Error code: the node reaches no replica of a key in an eventual keyspace, and has found no copy elsewhere.
+    /// Error code: the request needs keys of an eventual keyspace, and the node reaches none of their replicas.
     pub const NO_REPLICA: u16 = 14;
 
     /// Returns whether this is an authentication or permission error.

@@ -6,18 +6,18 @@ use std::time::Duration;
 use bytes::Bytes;
 use kv_core::eventual::{Action, Effect, Origin, Reply, Request, Served, Subject, Ticket};
 use kv_core::id::{LogIndex, NodeId, RequestHandle, Timestamp};
-use kv_core::keyspace::Setting;
+use kv_core::keyspace::{Keyspace, Setting};
 use kv_core::machine::LocalSummary;
 use kv_core::op::{Direction, KEY_BYTES_MAX, Key, Page, Row, Value};
 use kv_core::ring;
 use kv_core::tables::SortedMap;
 use kv_core::time::Instant;
-use kv_core::values::{ErrorKind, Head, Kind, Op, Output};
+use kv_core::values::{ErrorKind, Head, KeyOp, Kind, Op, Output};
 use kv_core::wire::{ClientReply, Refusal, RefusalClass};
 
 use super::disk::Disk;
 use super::observer::Observer;
-use super::state::{State, seen_by};
+use super::state::{Part, State, seen_by};
 use crate::kv::checks::plain::Plain;
 
 /// The time for which a node waits for the homes before it turns to others.
@@ -70,6 +70,21 @@ impl Open {
 
     fn states(&self, node: NodeId) -> impl Iterator<Item = State> {
         self.held.get(&node).into_iter().flatten().map(|cell| State::decode(cell))
+    }
+
+    /// Returns true for a write that has done nothing because its node had no value.
+    fn has_missed(&self) -> bool {
+        let (Subject::Key { key, action: Action::Run(Op::Key(op)), .. }, Some((Ok(effect), state))) =
+            (&self.subject, &self.written)
+        else {
+            return false;
+        };
+        let has_siblings =
+            self.begun.1.catalog.get(key.keyspace).is_some_and(Keyspace::has_siblings);
+        (has_siblings || *op != KeyOp::Delete)
+            && effect.output == false.into()
+            && state.value().kind.is_none()
+            && !state.parts.contains_key(&Part::Whole)
     }
 
     /// The number of nodes that must take part, or the reason for which the request must be refused.
@@ -193,6 +208,9 @@ impl Observer {
     }
 
     fn judge_refusal(&mut self, open: &Open, refusal: &Refusal) {
+        if open.has_missed() {
+            self.forgive_debts(open.key());
+        }
         let kind: Option<ErrorKind> = match refusal {
             Refusal::Other { class: RefusalClass::Unknown, .. }
             | Refusal::Damaged { .. }
@@ -203,6 +221,7 @@ impl Observer {
                 return;
             }
             Refusal::Other { code: Refusal::NO_REPLICA, .. } => return self.judge_isolation(open),
+            Refusal::Other { code: Refusal::TOO_FEW, .. } if open.has_missed() => return,
             Refusal::Other { code, .. } => ErrorKind::from_code(*code),
             Refusal::TooLarge { .. } => Some(ErrorKind::TooLarge),
             _ => None,
@@ -234,15 +253,44 @@ impl Observer {
             .judge(check, is_right, || format!("{} rejects {open} with {refusal:?}", self.me));
     }
 
-    /// Only a read may fail for lack of a replica, and only if none was within reach.
+    /// A request may fail for lack of a replica only if it has changed nothing, and if as many hosts are out of reach
+    /// as may have been all replicas.
     fn judge_isolation(&mut self, open: &Open) {
-        let catalog = &open.begun.1.catalog;
-        let has_moved: bool = catalog.ring != self.disks[&self.me].summary.catalog.ring;
-        let is_near = |home: &NodeId| open.reached.contains(home) && self.reaches(*home);
-        let is_isolated: bool = has_moved || !catalog.homes_of(open.key()).iter().any(is_near);
-        self.verdicts.judge("eventual-quorums", open.write.is_none() && is_isolated, || {
+        let ring = &open.begun.1.catalog.ring;
+        let has_moved: bool = *ring != self.disks[&self.me].summary.catalog.ring;
+        let is_far = |host: &NodeId| !open.reached.contains(host) || !self.reaches(*host);
+        let is_unfilled = |host: &NodeId| *host != self.me && !self.is_filled_by(*host);
+        let far_count = ring.hosts().filter(|host| is_far(host) || is_unfilled(host)).count();
+        let is_isolated: bool = has_moved
+            || open.begun.1.catalog.homes_of(open.key()).iter().all(is_far)
+            || far_count >= self.least_replicas[&open.key().keyspace] as usize;
+        let is_harmless: bool = open.write.is_none() || open.has_missed();
+        self.verdicts.judge("eventual-quorums", is_harmless && is_isolated, || {
             format!("{} finds no replica for {open}", self.me)
         });
+    }
+
+    fn is_filled_by(&self, host: NodeId) -> bool {
+        let epoch: u64 = self.disks[&self.me].summary.catalog.ring.epoch;
+        self.links.get(&(self.me, host)).is_some_and(|link| link.filled_epoch >= epoch)
+    }
+
+    /// Returns true if members have just changed, and no replica that a key had before is among `nodes` or has sent its
+    /// keys to this node.
+    fn is_stranded(&self, key: &Key, nodes: &[NodeId]) -> bool {
+        let Some(former) = self.former.get(&self.me) else { return false };
+        let catalog = &self.disks[&self.me].summary.catalog;
+        let Some(keyspace) = catalog.get(key.keyspace) else { return false };
+        let is_missing = |home: &NodeId| {
+            catalog.ring.hosts().any(|host| host == *home)
+                && *home != self.me
+                && !nodes.contains(home)
+                && !self.is_filled_by(*home)
+        };
+        let homes: Vec<NodeId> = former.homes_of(key);
+        former.ring.leaving.is_empty()
+            && homes.len() == keyspace.count(Setting::Replicas) as usize
+            && homes.iter().all(is_missing)
     }
 
     /// Quorums overlap because they consist of homes while these are within reach.
@@ -268,7 +316,11 @@ impl Observer {
         let homes: Vec<NodeId> = self.disks[&self.me].summary.catalog.homes_of(open.key());
         let has_cell =
             |node: &NodeId| open.held.get(node).into_iter().flatten().any(|cell| !cell.is_empty());
-        holds &= open.write.is_some() || nodes.iter().any(|it| homes.contains(it) || has_cell(it));
+        let asked: &[NodeId] = if open.write.is_some() { &[self.me] } else { nodes };
+        if open.has_missed() || (open.write.is_none() && !nodes.iter().any(has_cell)) {
+            holds &= asked.iter().any(|node| homes.contains(node));
+            holds &= !self.is_stranded(open.key(), asked);
+        }
         self.verdicts.judge("eventual-quorums", holds, || {
             format!("{} accepts {nodes:?} as a quorum for {open}", self.me)
         });

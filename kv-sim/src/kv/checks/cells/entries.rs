@@ -1,10 +1,12 @@
 //! The checks of each entry in the log of a node: it changes its cells as the guide says, and in no other way.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use kv_core::eventual::{AHEAD_MS_MAX, Cells, Progress, Refused};
 use kv_core::id::{NodeId, Timestamp};
+use kv_core::keyspace::Setting;
 use kv_core::machine::{Command, LocalCommand, LocalOutcome};
 use kv_core::op::Key;
 use kv_core::storage::Entry;
@@ -84,7 +86,11 @@ impl Observer {
         let Some(disk) = self.disks.get_mut(&me).filter(|disk| disk.applied() < index) else {
             return;
         };
+        let former = Arc::clone(&disk.summary.catalog);
         let (before, outcome) = disk.apply(entry, self.verdicts.now);
+        if disk.summary.progress.dirty < disk.summary.progress.round {
+            self.former.remove(&me);
+        }
         let command: LocalCommand = command(entry);
         match (&command, outcome) {
             (
@@ -115,6 +121,13 @@ impl Observer {
             // Each cell may have new homes.
             (LocalCommand::Follow { .. }, _) => {
                 disk.cells.keys().for_each(|key| _ = disk.unshared.entry(key.clone()).or_insert(0));
+                for keyspace in disk.summary.catalog.eventual() {
+                    let least = self.least_replicas.entry(keyspace.id).or_insert(u32::MAX);
+                    *least = keyspace.count(Setting::Replicas).min(*least);
+                }
+                if former.ring.epoch < disk.summary.catalog.ring.epoch {
+                    self.former.insert(me, former);
+                }
                 self.on_ring();
             }
             _ => {}

@@ -6,10 +6,12 @@
 //! [answers](super::answers) to clients, and the [spreading](super::spreading) of cells. It changes nothing of a run.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use kv_core::eventual::Progress;
-use kv_core::id::{LogIndex, NodeId, RequestHandle};
+use kv_core::id::{KeyspaceId, LogIndex, NodeId, RequestHandle};
+use kv_core::keyspace::Catalog;
 use kv_core::machine::LocalAnswer;
 use kv_core::op::Key;
 use kv_core::storage::Entry;
@@ -40,6 +42,10 @@ pub(crate) struct Observer {
     pub(super) disks: SortedMap<NodeId, Disk>,
     /// The knowledge that the process of one node has of another node.
     pub(super) links: BTreeMap<(NodeId, NodeId), Link>,
+    /// The catalog that each node had before its current one, until it has seen a clean round.
+    pub(super) former: BTreeMap<NodeId, Arc<Catalog>>,
+    /// The lowest replication factor that each keyspace has had.
+    pub(super) least_replicas: BTreeMap<KeyspaceId, u32>,
     pub(super) open: BTreeMap<(NodeId, RequestHandle), Open>,
     /// The entries that wait for their disks.
     pub(super) unsynced: BTreeSet<(NodeId, LogIndex)>,
@@ -122,6 +128,7 @@ impl Observer {
         self.links.retain(|(node, _), _| *node != me);
         self.open.retain(|(node, _), _| *node != me);
         self.unsynced.retain(|(node, _)| *node != me);
+        self.former.remove(&me);
         if self.disks.get(&me).is_none_or(|disk| disk.life != life) {
             self.disks.insert(me, Disk::empty(life, self.verdicts.now));
             self.open.values_mut().for_each(|open| open.note_held(me, &[]));

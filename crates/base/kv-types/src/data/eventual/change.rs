@@ -151,6 +151,12 @@ impl Cell {
         Ok(Effect { output: self.try_out(op, now)?, version, token: None })
     }
 
+    /// Returns true if there is neither a value nor a delete of the whole key, so that another node may have a value.
+    #[doc(hidden)]
+    pub fn is_blank(&self) -> bool {
+        !self.parts.contains_key(&Part::Whole) && self.kind().is_none()
+    }
+
     /// The description for a listing; none if the key does not exist. Several siblings have no string.
     pub(crate) fn head(mut self, now_ms: u64, string_bytes_max: u32) -> Option<Head> {
         self.expire(if planted!(PageShowsExpiredCell) { 0 } else { now_ms }, 0);

@@ -124,7 +124,7 @@ pub struct Beacon {
     pub time_ms: u64,
     /// Its round, once it has finished its passes in it.
     pub done: Option<u64>,
-    /// True if it has something that waits for the horizon.
+    /// True if it has something that waits for the horizon, or its round is dirty.
     pub wants_rounds: bool,
     /// The process of the receiver with which it has finished a pass.
     pub filled: Option<u64>,

@@ -846,4 +846,6 @@ declare_mutants! {
     GapCountsUnconfirmed = "gap-counts-unconfirmed",
     /// A read of an eventual keyspace reports a key as missing although none of its replicas has answered.
     StandInReportsMissingKey = "stand-in-reports-missing-key",
+    /// A new replica of an eventual keyspace reports a key as missing while the former replicas are unreachable.
+    NewReplicaReportsMissingKey = "new-replica-reports-missing-key",
 }
