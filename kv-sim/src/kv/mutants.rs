@@ -160,7 +160,7 @@ pub(super) const ALL: &[Mutant] = mutants! {
     Core::BackwardPageSkipsKey: "operations/backup", 0, "backups";
     Core::OldestFileCounts: "operations/transfer", 0, "restores";
     Core::BackupChecksumIgnored: "operations/transfer", 1, "restores";
-    Core::ElementsReadLate: "operations/transfer", 1, "restores";
+    Core::ElementsReadLate: "operations/transfer", 0, "restores";
     Core::PageSkipsName: "operations/transfer", 1, "restores";
     Core::HoldNotRenewed: "operations/slow-backup", 0, "restores";
     Core::SettingsBeforeKeys: "operations/transfer", 0, "restores";
@@ -356,7 +356,7 @@ pub(super) const ALL: &[Mutant] = mutants! {
     Core::StrangerNotAsked: "regression/stranded-member", 4, "convergence";
     Core::ExpiryShownMidway: "regression/expiring-row", 1, "typed-values";
     Core::LeaderIgnoresReadExpiry: "regression/swept-under-a-lock", 1, "typed-values";
-    Core::DamageCalledOverload: "regression/damaged-listing", 0, "eventual-reads";
+    Core::DamageCalledOverload: "regression/damaged-listing", 3, "eventual-reads";
     Core::ClockPartOutrunsBound: "regression/corrected-clock", 6, "limits";
     Core::LeaseAllowsForOneClock: "zoo/leases", 0, "fresh-answers";
     Core::ReadNotInSession: "txn/sessions", 0, "session-guarantees";
@@ -365,7 +365,7 @@ pub(super) const ALL: &[Mutant] = mutants! {
     Core::ReadQuorumShort: "eventual/mixed", 0, "eventual-quorums";
     Core::OwnQuorumIgnored: "eventual/mixed", 0, "eventual-quorums";
     Core::StandInReportsMissingKey: "eventual/partitions", 0, "eventual-quorums";
-    Core::NewReplicaReportsMissingKey: "eventual/moves", 0, "eventual-quorums";
+    Core::NewReplicaReportsMissingKey: "eventual/moves", 1, "eventual-quorums";
     Core::RaiseBegunTooEarly: "upgrade/rolling", 0, "levels";
     Core::ReadyRaiseRefused: "upgrade/rolling", 0, "levels";
     Core::OnePollSuffices: "txn/crowded", 0, "transaction-steps";
