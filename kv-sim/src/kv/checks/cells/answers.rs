@@ -253,17 +253,20 @@ impl Observer {
             .judge(check, is_right, || format!("{} rejects {open} with {refusal:?}", self.me));
     }
 
-    /// A request may fail for lack of a replica only if it has changed nothing, and if as many hosts are out of reach
-    /// as may have been all replicas.
+    /// A request may fail for lack of a replica only if it has changed nothing, and if as many hosts are out of reach or
+    /// removed as may have been all replicas.
     fn judge_isolation(&mut self, open: &Open) {
         let ring = &open.begun.1.catalog.ring;
         let has_moved: bool = *ring != self.disks[&self.me].summary.catalog.ring;
         let is_far = |host: &NodeId| !open.reached.contains(host) || !self.reaches(*host);
         let is_unfilled = |host: &NodeId| *host != self.me && !self.is_filled_by(*host);
         let far_count = ring.hosts().filter(|host| is_far(host) || is_unfilled(host)).count();
+        let gone_count =
+            self.disks.keys().filter(|node| ring.hosts().all(|it| it != **node)).count();
+        let least_count = self.least_replicas[&open.key().keyspace] as usize;
         let is_isolated: bool = has_moved
             || open.begun.1.catalog.homes_of(open.key()).iter().all(is_far)
-            || far_count >= self.least_replicas[&open.key().keyspace] as usize;
+            || (far_count > 0 && far_count + gone_count >= least_count);
         let is_harmless: bool = open.write.is_none() || open.has_missed();
         self.verdicts.judge("eventual-quorums", is_harmless && is_isolated, || {
             format!("{} finds no replica for {open}", self.me)
@@ -317,9 +320,11 @@ impl Observer {
         let has_cell =
             |node: &NodeId| open.held.get(node).into_iter().flatten().any(|cell| !cell.is_empty());
         let asked: &[NodeId] = if open.write.is_some() { &[self.me] } else { nodes };
+        // With a slow disk, an answer can leave after the apply of a newer ring than the one by which it was made.
+        let has_moved: bool = catalog.ring != self.disks[&self.me].summary.catalog.ring;
         if open.has_missed() || (open.write.is_none() && !nodes.iter().any(has_cell)) {
-            holds &= asked.iter().any(|node| homes.contains(node));
-            holds &= !self.is_stranded(open.key(), asked);
+            holds &= has_moved || asked.iter().any(|node| homes.contains(node));
+            holds &= has_moved || !self.is_stranded(open.key(), asked);
         }
         self.verdicts.judge("eventual-quorums", holds, || {
             format!("{} accepts {nodes:?} as a quorum for {open}", self.me)
