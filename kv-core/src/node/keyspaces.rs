@@ -215,8 +215,8 @@ pub(super) fn change_keyspace(
     core.propose(ShardId::META, handle.into(), &Command::ChangeKeyspace { request, change })
 }
 
-/// Refuses further replicas of keys that have no reachable one. They would stay empty, and after a restart they could
-/// not tell that they are.
+/// Refuses a replication factor if some keys have no reachable replica before or after the change. New replicas would
+/// stay empty, and after a restart they could not tell that they are.
 fn check_copyable(core: &Core, change: &KeyspaceChange) -> Result<(), Refusal> {
     let KeyspaceChange::Alter(name, settings) = change else { return Ok(()) };
     let Some(meta) = core.summary(ShardId::META).filter(|_| core.is_meta_leader()) else {
@@ -226,20 +226,25 @@ fn check_copyable(core: &Core, change: &KeyspaceChange) -> Result<(), Refusal> {
         return Ok(());
     };
     let count = u64::from(keyspace.count(Setting::Replicas));
-    if !settings.iter().any(|it| matches!(it, Setting::Replicas(Some(new)) if *new > count)) {
-        return Ok(());
-    }
+    let changed = |setting: &Setting| {
+        if let Setting::Replicas(new) = setting { new.filter(|new| *new != count) } else { None }
+    };
+    let Some(new_count) = settings.iter().find_map(changed) else { return Ok(()) };
     let reachable = reachable(core);
     let shards = (1..=meta.catalog.ring.shard_count).map(ShardId);
-    let mut replicas = shards.map(|shard| meta.catalog.homes(keyspace.id, shard));
+    let mut replicas = shards.map(|shard| {
+        let mut nodes = meta.catalog.homes(keyspace.id, shard);
+        nodes.truncate(new_count as usize);
+        nodes
+    });
     let Some(lost) = replicas.find(|nodes| !nodes.iter().any(|node| reachable.contains(node)))
     else {
         return Ok(());
     };
     let names: Vec<String> = lost.iter().map(ToString::to_string).collect();
     let text = format!(
-        "some keys of '{name}' cannot be copied, because all their replicas are unreachable ({}); restart one of \
-         these nodes first, or remove them with --force",
+        "the replication factor of '{name}' cannot change, because some keys would depend on unreachable nodes \
+         alone ({}); restart one of them first, or remove them with --force",
         names.join(", ")
     );
     Err(Refusal::last(Refusal::NO_REPLICA, text))

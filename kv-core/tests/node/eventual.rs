@@ -203,6 +203,65 @@ fn a_node_that_joins_during_an_outage_cannot_tell_that_a_key_is_missing() {
 }
 
 #[test]
+fn giving_up_one_of_two_dead_replicas_leaves_the_key_unavailable() {
+    let (mut cluster, key) = start_with(&[Setting::Replicas(Some(2))]);
+    [4, 5].into_iter().for_each(|number| _ = add_member(&mut cluster, number));
+    cluster.run(5 * WHILE);
+    // The first three nodes keep a majority of most groups.
+    let mut keys = (0..100).map(|number| Key { bytes: number.to_string().into(), ..key });
+    let is_apart = |key: &Key| homes_of(&cluster, NodeId(1), key).iter().any(|node| node.0 > 3);
+    let key = keys.find(is_apart).unwrap();
+    let [kept, removed] = homes_of(&cluster, NodeId(1), &key)[..] else { panic!() };
+    let (kept, removed) = (kept.min(removed), kept.max(removed));
+    run(&mut cluster, &key, (kept, 2), StringOp::Add(1)).unwrap();
+    [kept, removed].into_iter().for_each(|node| cluster.stop(node));
+    cluster.run(WHILE);
+    cluster.call(Call::Admin(AdminRequest::RemoveNode { id: removed, force: true })).unwrap();
+    cluster.run(WHILE);
+    let witness = (1..=3).map(NodeId).find(|node| *node != kept).unwrap();
+    let new = homes_of(&cluster, witness, &key)[1];
+    assert!(cluster.node(new).local_summary().catalog.ring.hosts().all(|host| host != removed));
+    lacks_replica(run(&mut cluster, &key, (new, 1), StringOp::Get));
+    assert!(!scans(&mut cluster, &key, new));
+}
+
+#[test]
+fn a_former_ring_does_not_count_for_a_keyspace_that_never_had_it() {
+    let (mut cluster, _) = start_with(&[Setting::Replicas(Some(3))]);
+    let new = add_member(&mut cluster, 4);
+    cluster.run(5 * WHILE);
+    let replicas = |count: u64| vec![Setting::Replicas(Some(count))];
+    cluster.call(Call::ChangeKeyspace(KeyspaceChange::Create("late".into(), replicas(1)))).unwrap();
+    cluster.run(WHILE);
+    let catalog = &cluster.node(new).local_summary().catalog;
+    let keyspace = catalog.named("late").unwrap().id;
+    let mut keys = (0..100).map(|number| Key { keyspace, ..Key::new(number.to_string()) });
+    let key = keys.find(|key| catalog.homes_of(key) == [new]).unwrap();
+    // Without the fourth node, the key would have been on the one that now becomes its second replica.
+    lose(&mut cluster, |body| matches!(body, Body::Compare(_) | Body::Beacon(_)));
+    cluster.call(Call::ChangeKeyspace(KeyspaceChange::Alter("late".into(), replicas(2)))).unwrap();
+    cluster.run(WHILE);
+    cluster.stop(homes_of(&cluster, new, &key)[1]);
+    lose(&mut cluster, |_| false);
+    cluster.run(WHILE);
+    assert!(!has_it(&mut cluster, &key, new));
+    assert!(scans(&mut cluster, &key, new));
+}
+
+#[test]
+fn fewer_replicas_are_refused_if_the_remaining_one_is_down() {
+    let (mut cluster, _, [first, ..]) = start();
+    cluster.stop(first);
+    cluster.run(WHILE);
+    let change = KeyspaceChange::Alter("e".into(), vec![Setting::Replicas(Some(1))]);
+    let result = cluster.call(Call::ChangeKeyspace(change));
+    assert!(
+        matches!(result, Err(CallError::Refused(Refusal::Other { code: Refusal::NO_REPLICA, .. }))),
+        "{result:?}"
+    );
+}
+
+#[test]
 fn more_replicas_do_not_hide_that_the_only_copy_is_down() {
     let (mut cluster, key) = start_with(&[Setting::Replicas(Some(1))]);
     let raise = |count: u64| {

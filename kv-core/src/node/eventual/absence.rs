@@ -3,37 +3,68 @@
 //! Having no value proves nothing on a node that was never meant to store the key, or on a new replica whose
 //! predecessors are down. A client that takes such an answer for "not found" might overwrite the key.
 
+use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 
 use super::Eventual;
-use crate::eventual::{Progress, Ring};
+use crate::eventual::{Placement, Progress, Ring};
 use crate::id::{KeyspaceId, NodeId, ShardId};
-use crate::keyspace::{Catalog, Keyspace, Setting};
+use crate::keyspace::{Catalog, Setting};
 use crate::node::shared::Core;
 use crate::op::Key;
 use crate::ring::shard_of;
 
-fn replica_count(keyspace: &Keyspace) -> usize {
-    keyspace.count(Setting::Replicas) as usize
+/// The changes since all replicas last had their keys.
+#[derive(Debug, Default)]
+pub(super) struct Moves {
+    /// The earlier placements of each keyspace.
+    former: BTreeMap<KeyspaceId, Vec<Placement>>,
+    /// The hosts that were removed before they had handed their keys over.
+    given_up: BTreeSet<NodeId>,
+}
+
+/// The placements that may have come before a ring, for a process that has not seen them.
+///
+/// Ids only grow, so the hosts below a newcomer were once the ring. If too few of them are left, the others have handed
+/// their keys over to newer nodes.
+fn possible_placements(ring: &Ring, replica_count: u32) -> impl Iterator<Item = Placement> {
+    let newcomers = ring.hosts().filter(|node| *node >= ring.first_newcomer);
+    newcomers.chain([NodeId(u64::MAX)]).filter_map(move |newcomer| {
+        let active: Vec<NodeId> = ring.hosts().filter(|node| *node < newcomer).collect();
+        let is_enough = active.len() >= replica_count as usize;
+        is_enough.then(|| Placement { ring: Ring { active, ..Ring::default() }, replica_count })
+    })
 }
 
 impl Eventual {
-    /// Notes the keyspaces that have new replicas since the catalog `before`, until those have all their keys.
-    pub(super) fn track_moves(&mut self, before: &Catalog) {
+    /// Remembers where keys were under the catalog `before`, until they have moved. `peers` must still be its hosts.
+    pub(super) fn track_moves(&mut self, core: &Core, before: &Catalog) {
         let (catalog, Progress { round, dirty, .. }) = (&self.stored.catalog, self.stored.progress);
         // A new ring makes the next round dirty, so all hosts have compared their keys since. This survives a restart.
         if dirty < round {
-            return self.moving.clear();
+            self.moves = Moves::default();
+            return;
         }
         if catalog.ring.epoch == before.ring.epoch {
             return;
         }
+        for (node, peer) in self.peers.iter() {
+            let is_emptied = peer.news.is_some_and(|news| news.beacon.is_emptied);
+            let is_gone = catalog.ring.hosts().all(|host| host != *node);
+            if is_gone && !is_emptied && !peer.is_reachable(core.now) {
+                self.moves.given_up.insert(*node);
+            }
+        }
         for keyspace in catalog.eventual() {
-            let count = replica_count(keyspace);
-            let former_count = before.get(keyspace.id).map_or(count, replica_count);
-            if catalog.ring.active != before.ring.active || former_count < count {
-                let least = self.moving.entry(keyspace.id).or_insert(count);
-                *least = former_count.min(count).min(*least);
+            let count = keyspace.count(Setting::Replicas);
+            let former = self.moves.former.entry(keyspace.id).or_default();
+            if before.ring.epoch == 0 {
+                former.extend(possible_placements(&catalog.ring, count));
+            } else if let Some(old) = before.get(keyspace.id) {
+                let replica_count = old.count(Setting::Replicas);
+                if catalog.ring.active != before.ring.active || replica_count != count {
+                    former.push(Placement { ring: before.ring.clone(), replica_count });
+                }
             }
         }
     }
@@ -55,9 +86,8 @@ impl Eventual {
         heard: &[NodeId],
     ) -> bool {
         planted!(NewReplicaReportsMissingKey, return false);
-        let Some(&count) = self.moving.get(&keyspace) else { return false };
-        let (catalog, ring) = (&self.stored.catalog, &self.stored.catalog.ring);
-        let is_home = catalog.homes(keyspace, shard).contains(&core.config.id);
+        let Some(former) = self.moves.former.get(&keyspace) else { return false };
+        let is_home = self.stored.catalog.homes(keyspace, shard).contains(&core.config.id);
         let is_missing = |node: &NodeId| {
             let Some(peer) = self.peers.get(node).filter(|_| !heard.contains(node)) else {
                 return false;
@@ -65,14 +95,12 @@ impl Eventual {
             // A pass brings a node only the shards of which it is a replica.
             !self.is_filled_by(core, peer) || !(is_home || peer.is_reachable(core.now))
         };
-        // Ids only grow, and no node affects the order of two others. So the hosts below an id were once the ring, in
-        // this order. If too few of them are left, the others have handed their keys over to newer nodes.
-        let order = Ring { active: ring.hosts().collect(), ..Ring::default() }.preference(shard);
-        let newcomers = ring.hosts().filter(|node| *node >= ring.first_newcomer);
-        newcomers.chain([NodeId(u64::MAX)]).any(|newcomer| {
-            let older = order.iter().copied().filter(|node| *node < newcomer);
-            let replicas: Vec<NodeId> = older.take(count).collect();
-            replicas.len() == count && replicas.iter().all(is_missing)
+        former.iter().any(|Placement { ring, replica_count }| {
+            let mut replicas: Vec<NodeId> = ring.preference(shard);
+            replicas.truncate(*replica_count as usize);
+            replicas.retain(|node| !self.moves.given_up.contains(node));
+            // If the operator has given up all of them, the keys are lost, and there is nothing to wait for.
+            !replicas.is_empty() && replicas.iter().all(is_missing)
         })
     }
 

@@ -29,6 +29,7 @@ use crate::machine::{LocalCommand, LocalQuery, LocalSummary};
 use crate::tables::SortedMap;
 use crate::time::Instant;
 use crate::wire::{ClientReply, PeerMessage, Refusal};
+use absence::Moves;
 use log::{Log, Purpose};
 use peer::Peer;
 use serving::Work;
@@ -62,8 +63,7 @@ pub(super) struct Eventual {
     progress: Progress,
     round_since: Instant,
     peers: SortedMap<NodeId, Peer>,
-    /// The keyspaces whose new replicas may still lack keys, each with its lowest replication factor since then.
-    moving: BTreeMap<KeyspaceId, usize>,
+    moves: Moves,
     work: BTreeMap<RequestHandle, Work>,
     /// The attempts whose tickets are still valid, by end, client and sequence.
     attempts: BTreeSet<(u64, u64, u64)>,
@@ -126,7 +126,7 @@ impl Eventual {
         if self.stored.progress.round != before.progress.round {
             self.round_since = now;
         }
-        self.track_moves(&before.catalog);
+        self.track_moves(core, &before.catalog);
         if self.epoch() != before.catalog.ring.epoch {
             let others = self.stored.catalog.ring.hosts().filter(|node| *node != core.config.id);
             self.peers = others
