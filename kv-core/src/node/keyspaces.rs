@@ -16,7 +16,6 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::time::Duration;
 
-use super::members::admin::reachable;
 use super::shared::Core;
 use super::shared::waiting::Hold;
 use super::{Event, Output};
@@ -230,7 +229,7 @@ fn check_copyable(core: &Core, change: &KeyspaceChange) -> Result<(), Refusal> {
         if let Setting::Replicas(new) = setting { new.filter(|new| *new != count) } else { None }
     };
     let Some(new_count) = settings.iter().find_map(changed) else { return Ok(()) };
-    let reachable = reachable(core);
+    let reachable = core.reachable();
     let shards = (1..=meta.catalog.ring.shard_count).map(ShardId);
     let mut replicas = shards.map(|shard| {
         let mut nodes = meta.catalog.homes(keyspace.id, shard);

@@ -78,7 +78,7 @@ fn unknown(text: impl Into<alloc::string::String>) -> Refusal {
     Refusal::Other { code: Refusal::TOO_FEW, class: RefusalClass::Unknown, text: text.into() }
 }
 
-/// The refusal of a request that cannot tell whether its key exists. The client keeps trying if a replica may yet answer.
+/// The refusal of a request that cannot tell whether its key exists. The client retries if a replica may yet answer.
 fn without_replica(may_answer: bool) -> Refusal {
     if may_answer {
         return elsewhere("no replica of the key responded in time");

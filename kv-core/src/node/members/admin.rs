@@ -5,14 +5,12 @@
 //! quorum of reachable nodes, unless the operator forces it. Nothing else changes the members:
 //! neither silence nor time ever removes one.
 
-use alloc::collections::BTreeSet;
 use alloc::format;
 use alloc::string::ToString as _;
-use core::time::Duration;
 
 use super::upgrade::Upgrade;
 use super::{handover, zones};
-use crate::availability::{REACHABLE_WITHIN, replicas_given_up, risk_of};
+use crate::availability::{replicas_given_up, risk_of};
 use crate::cluster::{ClusterMap, MEMBERS_MAX};
 use crate::id::{Address, Incarnation, NodeId, ShardId};
 use crate::level::Level;
@@ -20,7 +18,6 @@ use crate::machine::plan::Change;
 use crate::machine::{Command, MetaCommand, plan};
 use crate::node::shared::Core;
 use crate::node::shared::checks::check_size;
-use crate::node::shared::link::Link;
 use crate::node::shared::waiting::{Hold, ReplyTo};
 use crate::storage::Outcome;
 use crate::wire::{
@@ -123,7 +120,7 @@ fn propose_leaving(
     node: NodeId,
     force: bool,
 ) -> Result<(), Refusal> {
-    let is_away = core.is_meta_leader() && !reachable(core).contains(&node);
+    let is_away = core.is_meta_leader() && !core.reachable().contains(&node);
     match loss_without(core, node).filter(|_| is_away) {
         None => propose_members(core, reply_to, command),
         Some(_) if force => {
@@ -152,7 +149,7 @@ fn check_members(core: &Core, change: Change, force: bool) -> Result<(), Refusal
     if let Some(loss) = replicas_given_up(map, core.zones(), change, &moves) {
         return Err(Refusal::last(Refusal::MAY_LOSE, loss));
     }
-    match risk_of(map, &moves, &reachable(core)) {
+    match risk_of(map, &moves, &core.reachable()) {
         Some(risk) => Err(Refusal::QuorumRisk { reason: risk.to_string() }),
         None => Ok(()),
     }
@@ -163,22 +160,11 @@ fn check_replica_moves(core: &Core, count: u32) -> Result<(), Refusal> {
     let is_change = |map: &&ClusterMap| core.is_meta_leader() && map.replica_count != count;
     let Some(map) = core.map.as_ref().filter(is_change) else { return Ok(()) };
     let moves = plan::plan_replica_count(map, core.zones(), count);
-    let Some(risk) = risk_of(map, &moves, &reachable(core)) else { return Ok(()) };
+    let Some(risk) = risk_of(map, &moves, &core.reachable()) else { return Ok(()) };
     let text = format!(
         "{risk}; start those nodes or remove them before you change the replication factor"
     );
     Err(Refusal::last(Refusal::WRONG_REPLICAS, text))
-}
-
-/// The nodes from which this one has heard lately, and this node itself.
-pub(crate) fn reachable(core: &Core) -> BTreeSet<NodeId> {
-    heard_within(core, REACHABLE_WITHIN)
-}
-
-pub(super) fn heard_within(core: &Core, time: Duration) -> BTreeSet<NodeId> {
-    let is_heard = |link: &Link| link.heard_at.is_some_and(|at| core.now <= at + time);
-    let heard = core.links.iter().filter(|(_, link)| is_heard(link)).map(|(node, _)| *node);
-    heard.chain([core.config.id]).collect()
 }
 
 fn transfer_leader(core: &mut Core, shard: ShardId, to: NodeId) -> ClientReply {

@@ -12,7 +12,6 @@ use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 use core::time::Duration;
 
-use super::admin::heard_within;
 use super::slowness::Slowness;
 use super::slowness::watchdog::Watchdog;
 use super::spreading::Spreading;
@@ -58,7 +57,7 @@ impl Moves {
     fn advance_shard(&mut self, core: &mut Core, entry: &ShardEntry) {
         let shard = entry.shard;
         // Short, because a node that has just died would stop the shard.
-        let reachable = heard_within(core, core.config.timings.heartbeat * 3);
+        let reachable = core.heard_within(core.config.timings.heartbeat * 3);
         let Some(replica) = core.replicas.get_mut(&shard) else { return };
         if !replica.group.is_configuration_committed() {
             return;

@@ -17,7 +17,9 @@ use core::cmp::Reverse;
 use core::time::Duration;
 
 use super::Core;
+use super::link::Link;
 use super::replica::Replica;
+use crate::availability::REACHABLE_WITHIN;
 use crate::id::{NodeId, Round, ShardId};
 use crate::raft::Role;
 use crate::tables::SortedMap;
@@ -200,6 +202,17 @@ impl Core {
     pub(crate) fn zones(&self) -> &Arc<Zones> {
         let applied = self.summary(ShardId::META).and_then(|summary| summary.zones.as_ref());
         applied.filter(|zones| zones.version > self.zones.version).unwrap_or(&self.zones)
+    }
+
+    /// The nodes from which this one has heard lately, and this node itself.
+    pub(crate) fn reachable(&self) -> BTreeSet<NodeId> {
+        self.heard_within(REACHABLE_WITHIN)
+    }
+
+    pub(crate) fn heard_within(&self, time: Duration) -> BTreeSet<NodeId> {
+        let is_heard = |link: &Link| link.heard_at.is_some_and(|at| self.now <= at + time);
+        let heard = self.links.iter().filter(|(_, link)| is_heard(link)).map(|(node, _)| *node);
+        heard.chain([self.config.id]).collect()
     }
 
     /// Returns whether this node leads the meta group.

@@ -253,8 +253,8 @@ impl Observer {
             .judge(check, is_right, || format!("{} rejects {open} with {refusal:?}", self.me));
     }
 
-    /// A request may fail for lack of a replica only if it has changed nothing, and if as many hosts are out of reach or
-    /// removed as may have been all replicas.
+    /// A request may fail for lack of a replica only if it has changed nothing, and if as many hosts are out of reach
+    /// or removed as may have been all replicas.
     fn judge_isolation(&mut self, open: &Open) {
         let ring = &open.begun.1.catalog.ring;
         let has_moved: bool = *ring != self.disks[&self.me].summary.catalog.ring;
