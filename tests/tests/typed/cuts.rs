@@ -105,6 +105,9 @@ fn replicas_converge_for_at_most_three_times_the_changed_bytes() {
         converge(&carts);
         cluster.hosts().cut(&[0], &[1, 2]);
         let ends = Instant::now() + Duration::from_secs(seconds);
+        // Until it has noticed the partition, a node queues up to 4 MiB for each peer, which a surviving connection
+        // delivers in addition to the hints. That does not grow with the data, but would distort a small run.
+        thread::sleep(Duration::from_secs(2));
         fill(&carts.through(&cluster.address(writer)), count, byte);
         if restarts {
             restart_all(&mut cluster);
