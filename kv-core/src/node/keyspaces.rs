@@ -9,7 +9,7 @@
 //!
 //! **May touch:** the logs of replicas that lead, for entries of the catalog.
 
-use alloc::collections::BTreeMap;
+use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::sync::Arc;
@@ -215,7 +215,7 @@ pub(super) fn change_keyspace(
 }
 
 /// Refuses a replication factor if some keys have no reachable replica before or after the change. New replicas would
-/// stay empty, and after a restart they could not tell that they are.
+/// stay empty, and the keys would be unavailable until the old ones return.
 fn check_copyable(core: &Core, change: &KeyspaceChange) -> Result<(), Refusal> {
     let KeyspaceChange::Alter(name, settings) = change else { return Ok(()) };
     let Some(meta) = core.summary(ShardId::META).filter(|_| core.is_meta_leader()) else {
@@ -229,21 +229,24 @@ fn check_copyable(core: &Core, change: &KeyspaceChange) -> Result<(), Refusal> {
         if let Setting::Replicas(new) = setting { new.filter(|new| *new != count) } else { None }
     };
     let Some(new_count) = settings.iter().find_map(changed) else { return Ok(()) };
-    let reachable = core.reachable();
     let shards = (1..=meta.catalog.ring.shard_count).map(ShardId);
-    let mut replicas = shards.map(|shard| {
+    let replicas = shards.map(|shard| {
         let mut nodes = meta.catalog.homes(keyspace.id, shard);
         nodes.truncate(new_count as usize);
         nodes
     });
-    let Some(lost) = replicas.find(|nodes| !nodes.iter().any(|node| reachable.contains(node)))
-    else {
-        return Ok(());
+    let outside = |live: BTreeSet<NodeId>| {
+        replicas.clone().find(|nodes| !nodes.iter().any(|node| live.contains(node)))
+    };
+    let Some(lost) = outside(core.reachable()) else {
+        // A node that has just died still counts as reachable, so the client retries until that is clear.
+        let is_unclear = outside(core.just_heard()).is_some();
+        return if is_unclear { Err(Refusal::NotReady) } else { Ok(()) };
     };
     let names: Vec<String> = lost.iter().map(ToString::to_string).collect();
     let text = format!(
         "the replication factor of '{name}' cannot change, because some keys would depend on unreachable nodes \
-         alone ({}); restart one of them first, or remove them with --force",
+         alone ({}); restart such a node first, or give up its data with `kv cluster remove-node --force`",
         names.join(", ")
     );
     Err(Refusal::last(Refusal::NO_REPLICA, text))

@@ -221,8 +221,54 @@ fn giving_up_one_of_two_dead_replicas_leaves_the_key_unavailable() {
     let witness = (1..=3).map(NodeId).find(|node| *node != kept).unwrap();
     let new = homes_of(&cluster, witness, &key)[1];
     assert!(cluster.node(new).local_summary().catalog.ring.hosts().all(|host| host != removed));
-    lacks_replica(run(&mut cluster, &key, (new, 1), StringOp::Get));
-    assert!(!scans(&mut cluster, &key, new));
+    is_unavailable(&mut cluster, &key, new);
+
+    // Processes that have not seen the removal know of it as well.
+    let live = (1..=5).map(NodeId).filter(|node| ![kept, removed].contains(node));
+    restart(&mut cluster, live);
+    is_unavailable(&mut cluster, &key, new);
+    let joined = add_member(&mut cluster, 6);
+    cluster.run(WHILE);
+    is_unavailable(&mut cluster, &key, joined);
+
+    cluster.start(kept);
+    cluster.run(5 * WHILE);
+    let home = *homes_of(&cluster, witness, &key).iter().find(|node| **node != kept).unwrap();
+    assert!(has_it(&mut cluster, &key, home));
+    cluster.stop(kept);
+    restart(&mut cluster, [home]);
+    assert!(scans(&mut cluster, &key, home));
+}
+
+#[track_caller]
+fn is_unavailable(cluster: &mut Cluster, key: &Key, node: NodeId) {
+    lacks_replica(run(cluster, key, (node, 1), StringOp::Get));
+    assert!(!scans(cluster, key, node));
+}
+
+/// Restarts nodes at the same time, so that none can learn anything from the memory of another.
+fn restart(cluster: &mut Cluster, nodes: impl IntoIterator<Item = NodeId> + Clone) {
+    nodes.clone().into_iter().for_each(|node| cluster.stop(node));
+    nodes.into_iter().for_each(|node| cluster.start(node));
+    cluster.run(WHILE);
+}
+
+#[test]
+fn the_third_replica_serves_after_one_of_two_dead_nodes_is_given_up() {
+    let (mut cluster, key) = start_with(&[Setting::Replicas(Some(3))]);
+    let dead = [4, 5].map(|number| add_member(&mut cluster, number));
+    cluster.run(5 * WHILE);
+    dead.into_iter().for_each(|node| cluster.stop(node));
+    cluster.run(WHILE);
+    cluster.call(Call::Admin(AdminRequest::RemoveNode { id: dead[0], force: true })).unwrap();
+    cluster.run(WHILE);
+    restart(&mut cluster, (1..=3).map(NodeId));
+    assert_eq!(cluster.node(NodeId(1)).local_summary().progress.shortfall(), 1);
+    for key in (0..30).map(|number| Key { bytes: number.to_string().into(), ..key }) {
+        let homes = homes_of(&cluster, NodeId(1), &key);
+        let home = *homes.iter().find(|node| !dead.contains(node)).unwrap();
+        assert!(scans(&mut cluster, &key, home));
+    }
 }
 
 #[test]
@@ -250,9 +296,11 @@ fn a_former_ring_does_not_count_for_a_keyspace_that_never_had_it() {
 
 #[test]
 fn fewer_replicas_are_refused_if_the_remaining_one_is_down() {
-    let (mut cluster, _, [first, ..]) = start();
-    cluster.stop(first);
-    cluster.run(WHILE);
+    let (mut cluster, ..) = start();
+    let leader = cluster.leader(ShardId::META).unwrap();
+    cluster.stop((1..=3).map(NodeId).find(|node| *node != leader).unwrap());
+    // Too short for the node to count as unreachable.
+    cluster.run(Duration::from_millis(500));
     let change = KeyspaceChange::Alter("e".into(), vec![Setting::Replicas(Some(1))]);
     let result = cluster.call(Call::ChangeKeyspace(change));
     assert!(
@@ -290,8 +338,9 @@ fn more_replicas_do_not_hide_that_the_only_copy_is_down() {
     lose(&mut cluster, |_| false);
     cluster.run(WHILE);
     assert_eq!(homes_of(&cluster, other, &key).len(), 3);
-    lacks_replica(run(&mut cluster, &key, (other, 1), StringOp::Get));
-    assert!(!scans(&mut cluster, &key, other));
+    is_unavailable(&mut cluster, &key, other);
+    restart(&mut cluster, (1..=3).map(NodeId).filter(|node| *node != home));
+    is_unavailable(&mut cluster, &key, other);
 }
 
 #[test]

@@ -9,7 +9,8 @@ use alloc::vec::Vec;
 use super::Eventual;
 use crate::eventual::{Placement, Progress, Ring};
 use crate::id::{KeyspaceId, NodeId, ShardId};
-use crate::keyspace::{Catalog, Setting};
+use crate::keyspace::{Catalog, Keyspace, Setting};
+use crate::machine::LocalSummary;
 use crate::node::shared::Core;
 use crate::op::Key;
 use crate::ring::shard_of;
@@ -21,6 +22,9 @@ pub(super) struct Moves {
     former: BTreeMap<KeyspaceId, Vec<Placement>>,
     /// The hosts that were removed before they had handed their keys over.
     given_up: BTreeSet<NodeId>,
+    /// This node's own count for [`Progress::shortfall`]. The shared one may already include a change that it has yet
+    /// to see.
+    shortfall: u32,
 }
 
 /// The placements that may have come before a ring, for a process that has not seen them.
@@ -37,36 +41,68 @@ fn possible_placements(ring: &Ring, replica_count: u32) -> impl Iterator<Item = 
 }
 
 impl Eventual {
-    /// Remembers where keys were under the catalog `before`, until they have moved. `peers` must still be its hosts.
-    pub(super) fn track_moves(&mut self, core: &Core, before: &Catalog) {
-        let (catalog, Progress { round, dirty, .. }) = (&self.stored.catalog, self.stored.progress);
-        // A new ring makes the next round dirty, so all hosts have compared their keys since. This survives a restart.
+    /// Remembers where keys were in the state `before`, until they have moved. `peers` must still be its hosts.
+    pub(super) fn track_moves(&mut self, core: &Core, before: &LocalSummary) {
+        let Progress { round, dirty, .. } = self.stored.progress;
         if dirty < round {
+            // A new ring makes the next round dirty, so all hosts have compared their keys since.
             self.moves = Moves::default();
-            return;
+        } else if before.progress.round == 0 {
+            self.infer_moves();
+        } else if before.catalog.ring.epoch != self.epoch() {
+            let shortfall = self.note_given_up(core) + self.note_placements(&before.catalog);
+            self.announce_shortfall(shortfall);
         }
-        if catalog.ring.epoch == before.ring.epoch {
-            return;
-        }
+    }
+
+    /// Assumes the worst about the time before this process began to serve.
+    fn infer_moves(&mut self) {
+        let (catalog, shortfall) = (&self.stored.catalog, self.stored.progress.shortfall());
+        let placements = |keyspace: &Keyspace| {
+            let copies = keyspace.count(Setting::Replicas).saturating_sub(shortfall).max(1);
+            (keyspace.id, possible_placements(&catalog.ring, copies).collect())
+        };
+        let former = catalog.eventual().map(placements).collect();
+        self.moves = Moves { former, given_up: BTreeSet::new(), shortfall };
+    }
+
+    /// Returns how many hosts have left the ring without handing their keys over.
+    fn note_given_up(&mut self, core: &Core) -> u32 {
+        let mut count = 0;
         for (node, peer) in self.peers.iter() {
-            let is_emptied = peer.news.is_some_and(|news| news.beacon.is_emptied);
-            let is_gone = catalog.ring.hosts().all(|host| host != *node);
-            if is_gone && !is_emptied && !peer.is_reachable(core.now) {
+            let is_gone = self.stored.catalog.ring.hosts().all(|host| host != *node);
+            // The last beacon of a reachable host may still be on its way.
+            let has_handed_over =
+                peer.news.is_some_and(|news| news.beacon.is_emptied || peer.is_reachable(core.now));
+            if is_gone && !has_handed_over {
                 self.moves.given_up.insert(*node);
+                count += 1;
             }
         }
+        count
+    }
+
+    /// Returns the most replicas that a keyspace has gained.
+    fn note_placements(&mut self, before: &Catalog) -> u32 {
+        let (catalog, mut gained) = (&self.stored.catalog, 0);
         for keyspace in catalog.eventual() {
-            let count = keyspace.count(Setting::Replicas);
-            let former = self.moves.former.entry(keyspace.id).or_default();
-            if before.ring.epoch == 0 {
-                former.extend(possible_placements(&catalog.ring, count));
-            } else if let Some(old) = before.get(keyspace.id) {
-                let replica_count = old.count(Setting::Replicas);
-                if catalog.ring.active != before.ring.active || replica_count != count {
-                    former.push(Placement { ring: before.ring.clone(), replica_count });
-                }
+            let Some(old) = before.get(keyspace.id) else { continue };
+            let [count, replica_count] = [keyspace, old].map(|it| it.count(Setting::Replicas));
+            if catalog.ring.active != before.ring.active || replica_count != count {
+                let placement = Placement { ring: before.ring.clone(), replica_count };
+                self.moves.former.entry(keyspace.id).or_default().push(placement);
             }
+            gained = gained.max(count.saturating_sub(replica_count));
         }
+        gained
+    }
+
+    /// Tells later processes that keys may lack further copies, which the ring alone does not show.
+    fn announce_shortfall(&mut self, further: u32) {
+        let counts = self.stored.catalog.eventual().map(|it| it.count(Setting::Replicas));
+        let Some(most) = counts.max().filter(|_| further > 0) else { return };
+        self.moves.shortfall = self.moves.shortfall.saturating_add(further).min(most - 1);
+        self.learn_progress(self.progress.with_shortfall(self.moves.shortfall));
     }
 
     /// Returns whether a key would have been found on the `heard` nodes if it existed.

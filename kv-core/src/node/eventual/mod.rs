@@ -126,7 +126,7 @@ impl Eventual {
         if self.stored.progress.round != before.progress.round {
             self.round_since = now;
         }
-        self.track_moves(core, &before.catalog);
+        self.track_moves(core, &before);
         if self.epoch() != before.catalog.ring.epoch {
             let others = self.stored.catalog.ring.hosts().filter(|node| *node != core.config.id);
             self.peers = others

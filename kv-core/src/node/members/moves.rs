@@ -56,8 +56,8 @@ impl Moves {
 
     fn advance_shard(&mut self, core: &mut Core, entry: &ShardEntry) {
         let shard = entry.shard;
-        // Short, because a node that has just died would stop the shard.
-        let reachable = core.heard_within(core.config.timings.heartbeat * 3);
+        // A node that has just died would stop the shard.
+        let reachable = core.just_heard();
         let Some(replica) = core.replicas.get_mut(&shard) else { return };
         if !replica.group.is_configuration_committed() {
             return;

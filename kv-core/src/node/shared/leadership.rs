@@ -209,7 +209,12 @@ impl Core {
         self.heard_within(REACHABLE_WITHIN)
     }
 
-    pub(crate) fn heard_within(&self, time: Duration) -> BTreeSet<NodeId> {
+    /// The [reachable](Self::reachable) nodes without those that may have died a moment ago.
+    pub(crate) fn just_heard(&self) -> BTreeSet<NodeId> {
+        self.heard_within(self.config.timings.heartbeat * 3)
+    }
+
+    fn heard_within(&self, time: Duration) -> BTreeSet<NodeId> {
         let is_heard = |link: &Link| link.heard_at.is_some_and(|at| self.now <= at + time);
         let heard = self.links.iter().filter(|(_, link)| is_heard(link)).map(|(node, _)| *node);
         heard.chain([self.config.id]).collect()

@@ -36,6 +36,21 @@ impl Progress {
             horizon: self.horizon.max(other.horizon),
         }
     }
+
+    /// How many copies short of its replication factor a key may be, after forced removals or a raised factor.
+    ///
+    /// Each such copy makes one more round dirty than the next, which nothing else does. So the number is on every disk
+    /// and in every message, and it lasts until rounds end again, which takes all hosts.
+    pub fn shortfall(self) -> u32 {
+        let rounds = self.dirty.saturating_sub(self.round.saturating_add(1));
+        u32::try_from(rounds).unwrap_or(u32::MAX)
+    }
+
+    /// The same progress with a [shortfall](Self::shortfall) of at least `copies`.
+    #[must_use]
+    pub fn with_shortfall(self, copies: u32) -> Self {
+        Self { dirty: self.dirty.max(self.round.saturating_add(1 + u64::from(copies))), ..self }
+    }
 }
 
 /// Encoded cells on their way.
