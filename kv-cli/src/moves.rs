@@ -257,6 +257,15 @@ fn tell_what_waits(client: &Client, map: &ClusterMap, left: &[&ShardEntry]) {
     let nodes: BTreeSet<_> =
         begun.flat_map(|entry| entry.target.iter().flatten().chain(&entry.voters)).collect();
     let nodes: Vec<_> = nodes.into_iter().copied().collect();
+    let is_down = |node: &NodeId| map.is_active(*node) && !reachable.contains(node);
+    let down: Vec<NodeId> = nodes.iter().copied().filter(is_down).collect();
+    if !down.is_empty() {
+        let seconds = PATIENCE.as_secs();
+        return say(&format!(
+            "no progress for {seconds} s: restart or remove {}, which cannot be reached",
+            names(&down)
+        ));
+    }
     say(&format!(
         "no progress for {} s; check that {} are running and can reach each other: kv cluster \
          status",

@@ -159,6 +159,32 @@ fn a_key_is_unavailable_rather_than_missing_while_all_its_replicas_are_down() {
     assert!(has_it(&mut cluster, &key, other));
 }
 
+#[test]
+fn a_delete_without_a_replica_does_not_report_the_key_as_missing() {
+    let (mut cluster, key, [first, second, other]) = start();
+    let delete = |cluster: &mut Cluster, node: NodeId| {
+        run_op(cluster, &key, (node, 1), Op::Key(KeyOp::Delete)).unwrap().effect.output
+    };
+    run(&mut cluster, &key, (first, 2), StringOp::Add(1)).unwrap();
+    [first, second].into_iter().for_each(|node| cluster.stop(node));
+    cluster.run(WHILE);
+    assert_eq!(delete(&mut cluster, other), true.into());
+    [first, second].into_iter().for_each(|node| cluster.start(node));
+    cluster.run(WHILE);
+    assert_eq!(delete(&mut cluster, first), false.into());
+}
+
+#[test]
+fn more_replicas_leave_other_keyspaces_alone_while_no_keys_wait() {
+    let (mut cluster, _, [first, second, _]) = start();
+    cluster.stop(first);
+    cluster.run(WHILE);
+    let change = KeyspaceChange::Alter("e".into(), vec![Setting::Replicas(Some(3))]);
+    cluster.call(Call::ChangeKeyspace(change)).unwrap();
+    cluster.run(WHILE);
+    assert_eq!(cluster.node(second).local_summary().progress.shortfall(), 0);
+}
+
 /// Returns whether a node answers a scan of the shard of a key.
 fn scans(cluster: &mut Cluster, key: &Key, node: NodeId) -> bool {
     let shard = kv_core::ring::shard_of(key, cluster.node(node).map().unwrap().shard_count());

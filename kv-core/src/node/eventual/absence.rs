@@ -22,6 +22,8 @@ pub(super) struct Moves {
     former: BTreeMap<KeyspaceId, Vec<Placement>>,
     /// The hosts that were removed before they had handed their keys over.
     given_up: BTreeSet<NodeId>,
+    /// The replicas that each keyspace has gained, unless they are part of the shortfall.
+    gained: BTreeMap<KeyspaceId, u32>,
     /// This node's own count for [`Progress::shortfall`]. The shared one may already include a change that it has yet
     /// to see.
     shortfall: u32,
@@ -50,8 +52,9 @@ impl Eventual {
         } else if before.progress.round == 0 {
             self.infer_moves();
         } else if before.catalog.ring.epoch != self.epoch() {
-            let shortfall = self.note_given_up(core) + self.note_placements(&before.catalog);
-            self.announce_shortfall(shortfall);
+            let lost_count = self.note_given_up(core);
+            self.announce_shortfall(lost_count);
+            self.note_placements(&before.catalog);
         }
     }
 
@@ -63,7 +66,7 @@ impl Eventual {
             (keyspace.id, possible_placements(&catalog.ring, copies).collect())
         };
         let former = catalog.eventual().map(placements).collect();
-        self.moves = Moves { former, given_up: BTreeSet::new(), shortfall };
+        self.moves = Moves { former, shortfall, ..Moves::default() };
     }
 
     /// Returns how many hosts have left the ring without handing their keys over.
@@ -82,9 +85,8 @@ impl Eventual {
         count
     }
 
-    /// Returns the most replicas that a keyspace has gained.
-    fn note_placements(&mut self, before: &Catalog) -> u32 {
-        let (catalog, mut gained) = (&self.stored.catalog, 0);
+    fn note_placements(&mut self, before: &Catalog) {
+        let catalog = &self.stored.catalog;
         for keyspace in catalog.eventual() {
             let Some(old) = before.get(keyspace.id) else { continue };
             let [count, replica_count] = [keyspace, old].map(|it| it.count(Setting::Replicas));
@@ -92,9 +94,27 @@ impl Eventual {
                 let placement = Placement { ring: before.ring.clone(), replica_count };
                 self.moves.former.entry(keyspace.id).or_default().push(placement);
             }
-            gained = gained.max(count.saturating_sub(replica_count));
+            if count > replica_count {
+                *self.moves.gained.entry(keyspace.id).or_default() += count - replica_count;
+            }
         }
-        gained
+    }
+
+    /// Counts new replicas as missing copies once they wait for a host that is down. The number applies to all
+    /// keyspaces, so it must not grow without need.
+    pub(super) fn watch_new_replicas(&mut self, core: &Core) {
+        if self.moves.gained.is_empty() {
+            return;
+        }
+        let reachable = self.reachable_hosts(core);
+        let shards = (1..=self.stored.catalog.ring.shard_count).map(ShardId);
+        let waits = |keyspace: &KeyspaceId| {
+            shards.clone().any(|shard| self.is_stranded(core, (*keyspace, shard), &reachable))
+        };
+        if let Some(keyspace) = self.moves.gained.keys().copied().find(waits) {
+            let count = self.moves.gained.remove(&keyspace).unwrap_or(0);
+            self.announce_shortfall(count);
+        }
     }
 
     /// Tells later processes that keys may lack further copies, which the ring alone does not show.

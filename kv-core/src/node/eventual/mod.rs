@@ -147,6 +147,7 @@ impl Eventual {
             self.hand_over_hints(core, node);
             self.begin_pass(core, node);
         }
+        self.watch_new_replicas(core);
         self.end_round(core);
         self.send_beacons(core);
         self.keep_up(core);

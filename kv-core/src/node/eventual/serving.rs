@@ -57,10 +57,8 @@ pub(super) struct Work {
 
 #[derive(Debug)]
 enum State {
-    /// A write that is not applied here yet, and whether it has no effect on a key without a value.
-    Logged {
-        needs_value: bool,
-    },
+    /// A write that is not applied here yet.
+    Logged(WithoutValue),
     Written(Effect, Cells),
     /// A read, with the cell of each of `nodes`, and the earliest round of these.
     Read(Action, Vec<Bytes>, u64),
@@ -90,10 +88,28 @@ fn without_replica(may_answer: bool) -> Refusal {
     }
 }
 
-/// Returns whether an update does nothing on a node that has no value. Other deletes leave a tombstone in any case.
-fn needs_value(keyspace: &Keyspace, action: &Action) -> bool {
-    matches!(action, Action::Run(Op::Key(KeyOp::Expire(..) | KeyOp::Persist)))
-        || (keyspace.has_siblings() && *action == Action::Run(Op::Key(KeyOp::Delete)))
+/// What an update does on a node that has no value for its key.
+#[derive(Debug)]
+enum WithoutValue {
+    /// It reports the key as missing, and changes nothing.
+    Misses,
+    /// It reports the key as missing, but leaves a tombstone that deletes it everywhere.
+    Deletes,
+    Writes,
+}
+
+impl WithoutValue {
+    fn of(keyspace: &Keyspace, action: &Action) -> Self {
+        let Action::Run(Op::Key(op)) = action else { return Self::Writes };
+        let is_delete = *op == KeyOp::Delete;
+        if is_delete && !keyspace.has_siblings() {
+            Self::Deletes
+        } else if is_delete || matches!(op, KeyOp::Expire(..) | KeyOp::Persist) {
+            Self::Misses
+        } else {
+            Self::Writes
+        }
+    }
 }
 
 impl Eventual {
@@ -241,7 +257,7 @@ impl Eventual {
         let (begun_at, widen_at, nodes) = (core.now, core.now + WIDEN_AFTER, Vec::new());
         let mut work = Work {
             key,
-            state: State::Logged { needs_value: needs_value(keyspace, &action) },
+            state: State::Logged(WithoutValue::of(keyspace, &action)),
             quorum,
             spare: order,
             asked_count: 0,
@@ -336,7 +352,7 @@ impl Eventual {
             }
             State::Written(..) if is_me => work.nodes.push(node),
             State::Written(_, cells) if self.push(core, node, cells, waiting) => {}
-            State::Written(..) | State::Logged { .. } => return,
+            State::Written(..) | State::Logged(_) => return,
         }
         work.asked_count += 1;
     }
@@ -348,18 +364,24 @@ impl Eventual {
         result: Result<(Effect, Cells), ValueError>,
     ) {
         let Some(mut work) = self.work.remove(&handle) else { return };
-        let (effect, cells) = match result {
+        let (mut effect, cells) = match result {
             Ok(written) => written,
             Err(error) => return core.reply(handle, ClientReply::Refused(error.into())),
         };
         let (me, quorum) = (core.config.id, work.quorum);
         let is_blank = |cell: &Bytes| Cell::decode(cell, 0).is_some_and(|cell| cell.is_blank());
-        let has_missed = matches!(work.state, State::Logged { needs_value: true })
+        let has_missed = matches!(work.state, State::Logged(WithoutValue::Misses))
             && effect.output == false.into()
             && cells.cells.values().all(is_blank);
         if has_missed && !self.can_rule_out(core, &work.key, &[me]) {
             let may_answer = self.can_rule_out(core, &work.key, &self.reachable_hosts(core));
             return core.reply(handle, ClientReply::Refused(without_replica(may_answer)));
+        }
+        // "Not found" would tell the client that nothing was deleted.
+        if matches!(work.state, State::Logged(WithoutValue::Deletes))
+            && !self.can_rule_out(core, &work.key, &[me])
+        {
+            effect.output = true.into();
         }
         work.state = State::Written(effect, cells);
         let homes: Vec<NodeId> = self.stored.catalog.homes_of(&work.key);
@@ -427,7 +449,7 @@ impl Eventual {
                     cell.read(&work.key, &action, now).map_err(Refusal::from)
                 }
             }
-            State::Logged { .. } | State::Written(..) | State::Read(..) => {
+            State::Logged(_) | State::Written(..) | State::Read(..) => {
                 core.recorder.enter(core.now, handle, Stage::Majority);
                 return drop(self.work.insert(handle, work));
             }
@@ -498,9 +520,8 @@ impl Eventual {
         let (now, micros) = (core.now, self.ticket(core).micros);
         self.attempts = self.attempts.split_off(&(micros, 0, 0));
         let due = self.work.iter().filter(|(_, work)| work.widen_at <= now);
-        let due = due.map(|(handle, work)| {
-            (*handle, work.begun_at, matches!(work.state, State::Logged { .. }))
-        });
+        let due = due
+            .map(|(handle, work)| (*handle, work.begun_at, matches!(work.state, State::Logged(_))));
         for (handle, begun_at, is_logged) in due.collect::<Vec<(RequestHandle, Instant, bool)>>() {
             if now >= begun_at + PATIENCE {
                 self.give_up_work(core, handle);

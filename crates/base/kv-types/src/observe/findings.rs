@@ -582,7 +582,8 @@ impl Findings {
         let moving = all.map.shards.iter().filter(|it| !it.is_settled_on(&it.goal));
         let moving = listed(moving.map(|entry| entry.shard));
         if !moving.is_empty() {
-            let advice = "Rebalancing uses disk and network bandwidth until it finishes. No action is needed.";
+            let advice = "Rebalancing uses disk and network bandwidth until it finishes. A move to a node that is \
+                 down waits until you restart or remove that node.";
             self.add((Note, Topic::Move), &[], format!("replicas of {moving} are moving"), advice);
         }
         let releases: BTreeSet<&str> = all.reports().map(|it| it.host.software.as_str()).collect();

@@ -263,6 +263,10 @@ impl Observer {
         let far_count = ring.hosts().filter(|host| is_far(host) || is_unfilled(host)).count();
         let gone_count =
             self.disks.keys().filter(|node| ring.hosts().all(|it| it != **node)).count();
+        // New replicas that wait for their keys count as missing copies in all keyspaces.
+        let shortfall = self.disks[&self.me].summary.progress.shortfall();
+        let gone_count =
+            gone_count.max(if self.has_raised_replicas { shortfall as usize } else { 0 });
         let least_count = self.least_replicas[&open.key().keyspace] as usize;
         let is_isolated: bool = has_moved
             || open.begun.1.catalog.homes_of(open.key()).iter().all(is_far)
@@ -331,6 +335,24 @@ impl Observer {
         });
     }
 
+    /// Returns whether a write has the result with which it was applied. Only a replica may report that a delete
+    /// has found nothing, and it must do so once keys have stopped moving.
+    fn has_result(&self, open: &Open, applied: &Effect, served: &Effect) -> bool {
+        let is_delete = matches!(
+            open.subject,
+            Subject::Key { action: Action::Run(Op::Key(KeyOp::Delete)), .. }
+        );
+        if !is_delete || open.has_missed() || applied.output != false.into() {
+            return applied == served;
+        }
+        let states = [&open.begun.1, &self.disks[&self.me].summary];
+        let is_home = |it: &&LocalSummary| it.catalog.homes_of(open.key()).contains(&self.me);
+        let is_sure = |it: &LocalSummary| is_home(&it) && it.progress.dirty < it.progress.round;
+        let found = Effect { output: true.into(), ..applied.clone() };
+        (served == applied && states.iter().any(is_home))
+            || (*served == found && !states.into_iter().all(is_sure))
+    }
+
     fn judge_write(&mut self, open: &Open, served: &Served) {
         let is_held = |(result, written): &(Result<Effect, ErrorKind>, State)| {
             let has_it = |node: &NodeId| {
@@ -339,9 +361,11 @@ impl Observer {
                         .any(|horizon| state.covers(written, horizon))
                 })
             };
-            result.as_ref() == Ok(&served.effect) && served.nodes.iter().all(has_it)
+            result.as_ref().is_ok_and(|applied| self.has_result(open, applied, &served.effect))
+                && served.nodes.iter().all(has_it)
         };
-        self.verdicts.judge("eventual-durable", open.written.as_ref().is_some_and(is_held), || {
+        let holds: bool = open.written.as_ref().is_some_and(is_held);
+        self.verdicts.judge("eventual-durable", holds, || {
             format!(
                 "{} responds with {served:?} before it is durable on those nodes: {open}",
                 self.me

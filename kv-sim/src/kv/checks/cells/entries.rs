@@ -124,6 +124,7 @@ impl Observer {
                 for keyspace in disk.summary.catalog.eventual() {
                     let least = self.least_replicas.entry(keyspace.id).or_insert(u32::MAX);
                     *least = keyspace.count(Setting::Replicas).min(*least);
+                    self.has_raised_replicas |= keyspace.count(Setting::Replicas) > *least;
                 }
                 if former.ring.epoch < disk.summary.catalog.ring.epoch {
                     self.former.insert(me, former);

@@ -46,6 +46,7 @@ pub(crate) struct Observer {
     pub(super) former: BTreeMap<NodeId, Arc<Catalog>>,
     /// The lowest replication factor that each keyspace has had.
     pub(super) least_replicas: BTreeMap<KeyspaceId, u32>,
+    pub(super) has_raised_replicas: bool,
     pub(super) open: BTreeMap<(NodeId, RequestHandle), Open>,
     /// The entries that wait for their disks.
     pub(super) unsynced: BTreeSet<(NodeId, LogIndex)>,
