@@ -87,6 +87,17 @@ impl Open {
             && !state.parts.contains_key(&Part::Whole)
     }
 
+    /// Returns true for a delete that has found no value on its node, but has left a tombstone.
+    fn is_blind_delete(&self) -> bool {
+        let is_delete = matches!(
+            self.subject,
+            Subject::Key { action: Action::Run(Op::Key(KeyOp::Delete)), .. }
+        );
+        let has_found_none =
+            matches!(&self.written, Some((Ok(effect), _)) if effect.output == false.into());
+        is_delete && has_found_none && !self.has_missed()
+    }
+
     /// The number of nodes that must take part, or the reason for which the request must be refused.
     fn quorum(&self) -> Result<usize, ErrorKind> {
         let keyspace = self
@@ -335,25 +346,27 @@ impl Observer {
         });
     }
 
-    /// Returns whether a write has the result with which it was applied. Only a replica may report that a delete
-    /// has found nothing, and it must do so once keys have stopped moving.
-    fn has_result(&self, open: &Open, applied: &Effect, served: &Effect) -> bool {
-        let is_delete = matches!(
-            open.subject,
-            Subject::Key { action: Action::Run(Op::Key(KeyOp::Delete)), .. }
-        );
-        if !is_delete || open.has_missed() || applied.output != false.into() {
-            return applied == served;
-        }
+    /// Only a replica may report that a delete has found nothing, and it must do so once keys have stopped moving.
+    fn judge_blind_delete(&mut self, open: &Open, served: &Served) {
         let states = [&open.begun.1, &self.disks[&self.me].summary];
-        let is_home = |it: &&LocalSummary| it.catalog.homes_of(open.key()).contains(&self.me);
-        let is_sure = |it: &LocalSummary| is_home(&it) && it.progress.dirty < it.progress.round;
-        let found = Effect { output: true.into(), ..applied.clone() };
-        (served == applied && states.iter().any(is_home))
-            || (*served == found && !states.into_iter().all(is_sure))
+        let is_home = |it: &LocalSummary| it.catalog.homes_of(open.key()).contains(&self.me);
+        let is_sure = |it: &LocalSummary| is_home(it) && it.progress.dirty < it.progress.round;
+        let holds: bool = if served.effect.output == false.into() {
+            states.into_iter().any(is_home)
+        } else {
+            !states.into_iter().all(is_sure)
+        };
+        self.verdicts.judge("eventual-quorums", holds, || {
+            format!("{} responds with {served:?} to {open}", self.me)
+        });
     }
 
     fn judge_write(&mut self, open: &Open, served: &Served) {
+        let mut applied: Effect = served.effect.clone();
+        if open.is_blind_delete() {
+            self.judge_blind_delete(open, served);
+            applied.output = false.into();
+        }
         let is_held = |(result, written): &(Result<Effect, ErrorKind>, State)| {
             let has_it = |node: &NodeId| {
                 open.states(*node).any(|state| {
@@ -361,8 +374,7 @@ impl Observer {
                         .any(|horizon| state.covers(written, horizon))
                 })
             };
-            result.as_ref().is_ok_and(|applied| self.has_result(open, applied, &served.effect))
-                && served.nodes.iter().all(has_it)
+            result.as_ref() == Ok(&applied) && served.nodes.iter().all(has_it)
         };
         let holds: bool = open.written.as_ref().is_some_and(is_held);
         self.verdicts.judge("eventual-durable", holds, || {
