@@ -96,6 +96,21 @@ fn retention_neither_counts_nor_deletes_manual_backups() {
 }
 
 #[test]
+fn a_new_schedule_keeps_the_manual_backups_that_it_finds() {
+    let backups = tempfile::tempdir().unwrap();
+    let mut source = Cluster::start(1);
+    source.kv("backup").arg(backups.path()).succeeds();
+    let manual = files(backups.path(), ".kvb").pop().unwrap();
+    source.stop(0);
+    let mut command = source.command(0);
+    command.args(["--backup-every", "1s", "--backup-keep", "1", "--backup-to"]).arg(backups.path());
+    source.start_with(0, command);
+    let first = wait::until("a backup", || files(backups.path(), "-scheduled-full.kvb").pop());
+    wait::until("that one is pruned", || (!first.exists()).then_some(()));
+    assert!(manual.exists());
+}
+
+#[test]
 #[ignore = "slow"]
 fn a_restore_routes_around_files_that_it_does_not_need() {
     let backups = tempfile::tempdir().unwrap();

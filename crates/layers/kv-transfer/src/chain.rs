@@ -74,7 +74,7 @@ impl Shelf {
         directory: &Path,
         header: &Header,
     ) -> Result<String, Flaw> {
-        // Retention takes a plain name for that of a scheduled backup of an earlier release.
+        // The word in the name only tells how the backup relates to the change files of a schedule.
         if !self.has_schedule() {
             return Ok(header.file_name());
         }

@@ -15,19 +15,15 @@ use crate::file::Header;
 ///
 /// The newest `keep` full backups stay. Restores and repairs cause extra ones, which must not shorten the time that can
 /// be recovered, so the newest `keep` that are a whole period apart stay as well.
-///
-/// Releases before 0.5.0 did not mark scheduled backups, so generated names from before the first marked one count.
 pub(super) fn expired(
     backups: &[(PathBuf, Header)],
     schedule: &Schedule,
 ) -> Option<(Vec<PathBuf>, Timestamp)> {
-    let first: usize = backups.iter().position(is_scheduled)?;
-    let is_own = |(place, backup): &(usize, &(PathBuf, Header))| {
+    let is_own = |backup: &(PathBuf, Header)| {
+        planted!(ManualBackupPruned, return true);
         is_scheduled(backup)
-            || *place < first && backup.0.ends_with(backup.1.file_name())
-            || planted!(ManualBackupPruned)
     };
-    let own = backups.iter().enumerate().filter(is_own).map(|(_, (_, header))| header);
+    let own = backups.iter().filter(|backup| is_own(backup)).map(|(_, header)| header);
     let full: Vec<Timestamp> =
         own.filter(|header| header.base.is_none()).map(|header| header.at).collect();
     let mut recent_from = full[full.len().checked_sub(schedule.keep)?];
@@ -41,9 +37,9 @@ pub(super) fn expired(
     let mut bases: Vec<PathBuf> = Vec::new();
     // An interruption must leave no incremental backup without its base, and no gap after a full backup that is left.
     // So the former go newest first, and then the latter oldest first.
-    for entry @ (_, (path, header)) in backups.iter().enumerate().rev() {
+    for backup @ (path, header) in backups.iter().rev() {
         let is_old = header.at < recent_from && !regular.contains(&header.at);
-        if is_own(&entry) && is_old && !needed.contains(&header.at) {
+        if is_own(backup) && is_old && !needed.contains(&header.at) {
             if header.base.is_some() { &mut paths } else { &mut bases }.push(path.clone());
         } else {
             needed.extend(header.base);

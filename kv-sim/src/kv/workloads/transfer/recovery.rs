@@ -98,10 +98,14 @@ impl Program {
         let leases: Leases<Tool> = self.insist(|| Leases::open(store.clone())).await?;
         let _reaper = store.spawn(async move { match leases.reap().await {} });
         let bucket = Bucket::new(Rng::fork(self.rng.next_u64(), "bucket", 0));
-        let mut nodes = self.start_nodes(&bucket, None);
         let (mut checked, mut seen): (Timestamp, BTreeSet<PathBuf>) = Default::default();
         let mut manual: Vec<PathBuf> = Vec::new();
         let mut copied_at = self.insist(|| tasks::timestamp(&self.store)).await?;
+        // A directory that held backups before it got a schedule.
+        if self.rng.chance(500_000) {
+            manual.extend(self.back_up_by_hand(&bucket, copied_at).await);
+        }
+        let mut nodes = self.start_nodes(&bucket, None);
         let mut has_rolled_back = false;
         while self.store.next_operation(700_000_000, &mut self.rng).await {
             self.store.cancel_crash();
