@@ -325,6 +325,11 @@ impl Engine {
         self.damage.as_ref()
     }
 
+    /// The state machine of a shard as of its last applied entry.
+    pub fn machine(&self, shard: ShardId) -> Option<&Machine> {
+        self.state.shards.get(&shard).map(|shard| &shard.machine)
+    }
+
     /// The last entry applied to a shard.
     pub fn applied(&self, shard: ShardId) -> LogId {
         self.state.shards.get(&shard).map(|shard| shard.machine.applied()).unwrap_or_default()
