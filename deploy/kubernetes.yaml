@@ -89,7 +89,7 @@ spec:
                   matchLabels: {app.kubernetes.io/name: kv, app.kubernetes.io/instance: "kv"}
       containers:
         - name: node
-          image: "kv:0.5.0"
+          image: "kv:0.6.0"
           imagePullPolicy: IfNotPresent
           securityContext: {allowPrivilegeEscalation: false, readOnlyRootFilesystem: true, capabilities: {drop: [ALL]}}
           env:
@@ -167,7 +167,7 @@ spec:
       restartPolicy: Never
       containers:
         - name: kv
-          image: "kv:0.5.0"
+          image: "kv:0.6.0"
           imagePullPolicy: IfNotPresent
           securityContext: {allowPrivilegeEscalation: false, readOnlyRootFilesystem: true, capabilities: {drop: [ALL]}}
           command: ["kv","user","add","root","--role","admin","--password-file","/login/password","--if-missing","--timeout","300"]

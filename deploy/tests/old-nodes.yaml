@@ -1,4 +1,4 @@
-# A cluster as somebody has set it up by hand with release 0.2.0, with the names and labels that the chart has.
+# A cluster as somebody has set it up by hand, with the names and labels that the chart has.
 apiVersion: v1
 kind: Service
 metadata: {name: old}
@@ -29,7 +29,7 @@ spec:
       securityContext: {fsGroup: 10001}
       containers:
         - name: node
-          image: localhost/kv:old
+          image: localhost/kv:2
           env: [{name: ID, valueFrom: {fieldRef: {fieldPath: "metadata.labels['apps.kubernetes.io/pod-index']"}}}]
           args: [start, --id, $(ID), --peers, "1=old-1.old-peers:7101,2=old-2.old-peers:7101,3=old-3.old-peers:7101",
             --listen, "0.0.0.0:7101", --admin, "0.0.0.0:7100", --data-dir, /data/node, --insecure, --auto-upgrade]

@@ -21,7 +21,7 @@ from wire import PATIENCE, Grpc
 T = TypeVar("T")
 HERE = Path(__file__).resolve().parent
 SERVERS = (HERE.parents[1] / "target/servers").resolve()
-RELEASED = f"{HERE.parents[1]}/target/releases/bb86937/bin/"  # The programs of 0.4.0.
+RELEASED = f"{HERE.parents[1]}/target/releases/cee25f5/bin/"  # The programs of 0.5.0.
 PASSWORD = "a:long-password"
 cleanup = ExitStack()
 

@@ -1,6 +1,6 @@
 """A real kube-apiserver stores its objects on three nodes, over mutual TLS, while they are killed in turn.
 
-With the argument `upgrade`, the nodes start as release 0.4.0, and are upgraded first.
+With the argument `upgrade`, the nodes start as release 0.5.0, and are upgraded first.
 """
 
 import random

@@ -1,6 +1,6 @@
 """Patroni with two real PostgreSQL servers, through the JSON gateway with TLS and a password.
 
-With the argument `upgrade`, the nodes start as release 0.4.0, and are upgraded first.
+With the argument `upgrade`, the nodes start as release 0.5.0, and are upgraded first.
 """
 
 import json

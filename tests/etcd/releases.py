@@ -1,4 +1,4 @@
-"""Keys, watches and leases survive an upgrade from 0.4.0, and either `kv` moves them between clusters."""
+"""Keys, watches and leases survive an upgrade from 0.5.0, and either `kv` moves them between clusters."""
 
 import time
 from pathlib import Path
@@ -24,9 +24,6 @@ def check_successor(cluster: Cluster, saved: list[tuple[bytes, bytes, int, int]]
     """Checks a cluster whose clients have seen a revision of another one. Returns its next revision."""
     cluster.await_service()
     client = cluster.client()
-    for key in cluster.kv("--keyspace kv.system keys --prefix etcd/compacted/").split():
-        if (compacted := cluster.kv(f"--keyspace kv.system get {key}").split()[0]).isdigit():
-            until("the compaction by 0.4.0", lambda: client.call("Range", key=b"a").header.revision >= int(compacted))
     until("the keys without those of leases", lambda: content(client) == saved)
     with rejected(*COMPACTED):
         client.call("Range", key=b"a", revision=seen)
@@ -62,15 +59,13 @@ def upgrade(_: None) -> None:
     write_everywhere()
     cluster.upgrade(write_everywhere)
     client = cluster.client(1)
-    until("the switch", lambda: client.call("LeaseGrant", TTL=400 * 86400))  # Longer than 0.4.0 allows.
     write_everywhere()
     for watch in (*watches, client.watch(key=b"log", start_revision=before.header.revision)):
         equal([event.kv.mod_revision for event in watch.events(len(revisions))], revisions)
     equal(client.call("Range", **EVERYTHING, revision=before.header.revision).kvs, before.kvs)
     equal(client.call("Range", **prefix(b"old/")).kvs, before.kvs[1:])
 
-    cluster.kv(f"put native 1 --lease {cluster.kv('lease grant 600').split()[0]}")
-    equal(len(client.call("LeaseLeases").leases), 3)
+    equal(len(client.call("LeaseLeases").leases), 2)
     for lease in (kept, keyless):
         renew(client, lease)
         client.call("Put", key=b"lease/%d" % lease, lease=lease)
@@ -78,7 +73,7 @@ def upgrade(_: None) -> None:
     watch = client.watch(**prefix(b"lease/"))
     client.call("LeaseRevoke", ID=kept)
     equal(len({event.kv.mod_revision for event in watch.events(2)}), 1)
-    cluster.kv(f"lease revoke 0-{keyless:016x}")  # As if it had expired.
+    client.call("LeaseRevoke", ID=keyless)
     equal(watch.events(1)[0].kv.key, b"lease/%d" % keyless)
     equal([client.call("LeaseTimeToLive", ID=lease).TTL for lease in (kept, keyless)], [-1, -1])
     for node in cluster.nodes:
@@ -87,7 +82,7 @@ def upgrade(_: None) -> None:
 
 def restores(_: None) -> None:
     """With either release for the source, for `kv backup` and for `kv restore`."""
-    mixed = [(RELEASED, RELEASED), ("", RELEASED), ("", "")]
+    mixed = [("", RELEASED), ("", "")]
     for source_programs, pairs in ((RELEASED, [(RELEASED, "")]), ("", mixed)):
         source = Cluster(1, options=PATIENT, programs=source_programs)
         client = source.client()
@@ -103,12 +98,7 @@ def restores(_: None) -> None:
                 fill(target.client())
                 target.client().call("DeleteRange", **EVERYTHING)
             target.kv(f"restore {file}", programs=restorer)
-            equal(check_successor(target, saved, seen) < LUA_MAX, RELEASED not in (saver, restorer))
-        if not source_programs:
-            # The backup of 0.4.0 has the lock, whose lease still lives here.
-            client.call("DeleteRange", key=b"lock")
-            source.kv(f"restore {source.hosts[0]}-0.kvb --only etcd --resume --overwrite")
-            until("the keys without the lock", lambda: content(source.client()) == saved)
+            assert check_successor(target, saved, seen) < LUA_MAX
         kill(source.nodes[0])
 
 
@@ -139,13 +129,13 @@ def migrations(_: None) -> None:
     seen, lease = fill(client), client.call("LeaseGrant", TTL=600).ID
     saved = content(client)
     client.call("Put", key=b"lock", lease=lease)
-    for programs, untouched in (("", True), (RELEASED, True), (RELEASED, False)):
+    for programs, untouched in (("", True), (RELEASED, False)):
         target = Cluster(1, options=PATIENT, untouched=untouched)
         target.kv(f"migrate etcd://{address}", programs=programs)
         equal(content(target.client()), content(client))
         until("the lease", lambda: target.client().call("LeaseTimeToLive", ID=lease, keys=True).keys == [b"lock"])
         target.client().call("LeaseRevoke", ID=lease)
-        equal(check_successor(target, saved, seen) < LUA_MAX, programs != RELEASED)
+        assert check_successor(target, saved, seen) < LUA_MAX
 
 
 def repeated_migration(_: None) -> None:

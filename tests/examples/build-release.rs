@@ -1,10 +1,12 @@
 //! Builds the binaries of pinned releases before the tests that need them start, and prints their directories.
 //!
-//! `cargo run -p kv-tests --example build-release -- 0.4.0 [VERSION...]`
+//! `cargo run -p kv-tests --example build-release -- 0.5.0 [VERSION...]`
 
 use std::process::ExitCode;
 
-use kv_tests::release::{ALL, Pinned};
+use kv_tests::release::{LAST, Pinned, UNSUPPORTED};
+
+const ALL: [Pinned; 2] = [UNSUPPORTED, LAST];
 
 fn main() -> ExitCode {
     let find = |version: String| ALL.into_iter().find(|pinned| pinned.version == version);

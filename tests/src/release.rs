@@ -8,67 +8,30 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use kv_core::level::Level;
-
 use crate::{build, workspace_root};
 
-/// A release whose data and programs must keep working.
+/// A release whose binaries the tests run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Pinned {
     /// Its number.
     pub version: &'static str,
-    /// The highest level that it knows.
-    pub level: Level,
     commit: &'static str,
-    folder: &'static str,
 }
 
-/// The first release.
-pub const FIRST: Pinned = Pinned {
-    version: "0.1.0",
-    level: Level(0),
-    commit: "a52805802c4d2df9be096fd82fe848228f6b145a",
-    folder: "r0",
-};
+/// The last release. Its programs keep working, and its nodes can be upgraded one at a time.
+pub const LAST: Pinned =
+    Pinned { version: "0.5.0", commit: "cee25f52c4b47a4183ab9c339d2b6994461fd613" };
 
-/// The second release.
-pub const SECOND: Pinned = Pinned {
-    version: "0.2.0",
-    level: Level(1),
-    commit: "e67ada70b9aec929d59c42de24f5d309ad74b761",
-    folder: "r1",
-};
+/// The release before it, whose nodes and clients are rejected. Only `.ci/release` builds it.
+pub const UNSUPPORTED: Pinned =
+    Pinned { version: "0.4.0", commit: "bb8693702da1f3db1f41967d79eb768bf7c3bd22" };
 
-/// The third release.
-pub const THIRD: Pinned = Pinned {
-    version: "0.3.0",
-    level: Level(2),
-    commit: "edd096813335a86038e7213bbf9dab5b7949c12f",
-    folder: "r2",
-};
-
-/// The fourth release.
-pub const FOURTH: Pinned = Pinned {
-    version: "0.4.0",
-    level: Level(3),
-    commit: "bb8693702da1f3db1f41967d79eb768bf7c3bd22",
-    folder: "r3",
-};
-
-/// All releases, from the oldest to the last.
-pub const ALL: [Pinned; 4] = [FIRST, SECOND, THIRD, FOURTH];
+/// A file or folder below `tests/fixtures`.
+pub fn fixture(path: &str) -> PathBuf {
+    workspace_root().join("tests/fixtures").join(path)
+}
 
 impl Pinned {
-    /// The folder with the data, programs and scripts that are kept of it.
-    pub fn fixtures(self) -> PathBuf {
-        workspace_root().join("tests/fixtures").join(self.folder)
-    }
-
-    /// The level at which the release creates a cluster. The first two began at 0, and had no `--level`.
-    pub fn initial_level(self) -> Level {
-        if self.level >= THIRD.level { self.level } else { Level::FIRST }
-    }
-
     /// Returns the directory with the release's binaries. Builds them if they are missing, which takes minutes.
     ///
     /// # Panics
@@ -115,12 +78,12 @@ impl Pinned {
             extract(self, name, &source);
         }
         follow_this_tree(&source);
-        let built = build::executables(build_command(&source, name));
+        let built = build::executables(build_command(&source, name, self == LAST));
 
         // The directory gets its name last, so that an interrupted build is not mistaken for a finished one.
         let staging = binaries.with_extension("part");
         fs::create_dir_all(&staging).expect("a directory can be created");
-        for program in ["kv-node", "kv", PROGRAM] {
+        for program in ["kv-node", "kv"].into_iter().chain((self == LAST).then_some(PROGRAM)) {
             let (from, to) = (&built[&renamed(program, name)], staging.join(program));
             // The target directory may be on another file system.
             if fs::rename(from, &to).is_err() {
@@ -154,22 +117,10 @@ impl Release {
         Self { pinned, directory: pinned.binaries() }
     }
 
-    /// The release's `kv-node` with the arguments of `command`, except options of the test harness that it lacks.
+    /// The release's `kv-node` with the arguments of `command`.
     pub fn kv_node(&self, command: &Command) -> Command {
         let mut old = build::isolated(self.directory.join("kv-node"));
-        let mut args = command.get_args();
-        while let Some(arg) = args.next() {
-            let is_unknown = (arg == "--level" && self.pinned.level < THIRD.level)
-                || (arg == "--etcd" && self.pinned.level < FOURTH.level);
-            if is_unknown {
-                args.next();
-            } else {
-                old.arg(arg);
-            }
-        }
-        if self.pinned.level >= FOURTH.level {
-            old.env("KV_NODE_BOOTSTRAP_WAIT_MS", "0");
-        }
+        old.args(command.get_args()).env("KV_NODE_BOOTSTRAP_WAIT_MS", "0");
         old
     }
 
@@ -217,21 +168,10 @@ fn extract(pinned: Pinned, name: &str, folder: &Path) {
         format!("{text}\n[[bin]]\nname = \"{program}\"\npath = \"src/main.rs\"\n")
     });
     edit(&part.join("tests/Cargo.toml"), |text| {
-        let (program, main) = (renamed(PROGRAM, name), pinned.fixtures().join("main.rs"));
+        let (program, main) = (renamed(PROGRAM, name), fixture("r4/program/main.rs"));
         format!("{text}\n[[example]]\nname = \"{program}\"\npath = {main:?}\n")
     });
-    if !features_crate(&part).exists() {
-        edit(&part.join("Cargo.toml"), |text| {
-            text.replace("members = [", "members = [\"kv-features\", ")
-        });
-    }
     fs::rename(&part, folder).expect("the folder can be renamed");
-}
-
-/// The directory of `kv-features` in the source of a release. The first two had none, and 0.4.0 moved it.
-fn features_crate(source: &Path) -> PathBuf {
-    let moved = source.join("crates/base/kv-features");
-    if moved.exists() { moved } else { source.join("kv-features") }
 }
 
 /// Gives a source the profiles and the features of this tree, which may have changed since it was extracted.
@@ -246,8 +186,8 @@ fn follow_this_tree(source: &Path) {
         .collect();
     edit(&source.join("Cargo.toml"), |text| [&text[..profiles_at(&text)], &profiles].concat());
 
-    let (ours, theirs) = (features_crate(&workspace_root()), features_crate(source));
-    fs::create_dir_all(theirs.join("src")).expect("a directory can be created");
+    let [ours, theirs] =
+        [&workspace_root(), source].map(|root| root.join("crates/base/kv-features"));
     for file in ["Cargo.toml", "src/lib.rs"] {
         let content = fs::read(ours.join(file)).expect("the file can be read");
         // The binaries depend on this crate, so a new modification time would restart an interrupted build.
@@ -262,9 +202,12 @@ fn edit(path: &Path, change: impl FnOnce(String) -> String) {
     fs::write(path, change(text)).expect("the source can be changed");
 }
 
-fn build_command(source: &Path, name: &str) -> Command {
+fn build_command(source: &Path, name: &str, with_program: bool) -> Command {
     let mut command = build::cargo_build();
-    command.current_dir(source).args(["--example", &renamed(PROGRAM, name)]);
+    command.current_dir(source);
+    if with_program {
+        command.args(["--example", &renamed(PROGRAM, name)]);
+    }
     command.args(["--bin", &renamed("kv-node", name), "--bin", &renamed("kv", name)]);
     let target = std::env::var_os("CARGO_TARGET_DIR").map(PathBuf::from);
     command.env("CARGO_TARGET_DIR", target.unwrap_or_else(|| workspace_root().join("target")));

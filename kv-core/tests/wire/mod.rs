@@ -2,10 +2,7 @@
 
 mod batching;
 mod frames;
-mod kept;
-mod kept_10;
-mod kept_11;
-mod kept_9;
+mod releases;
 mod sharing;
 mod unknown;
 mod versions;

@@ -18,7 +18,7 @@ use kv_storage::OpenOptions;
 use kv_storage::vfs::OsVfs;
 use kv_tests::cluster::Cluster;
 use kv_tests::raw::{Raw, client_hello};
-use kv_tests::release::{FIRST, FOURTH, Pinned, SECOND, THIRD};
+use kv_tests::release::fixture;
 use kv_tests::{build, wait};
 
 use super::{secure, start_without_etcd, transcript};
@@ -66,9 +66,9 @@ fn check_whole(dir: &Path) {
 
 /// Gives each node its directory from an archive.
 #[track_caller]
-fn unpack(archive: &Path, cluster: &Cluster) {
+fn unpack(archive: &str, cluster: &Cluster) {
     let mut tar = Command::new("tar");
-    tar.args(["--extract", "--file"]).arg(archive).current_dir(cluster.path(""));
+    tar.args(["--extract", "--file"]).arg(fixture(archive)).current_dir(cluster.path(""));
     assert!(tar.status().unwrap().success());
     for at in 0..cluster.size() {
         fs::rename(cluster.path(&format!("n{}", at + 1)), cluster.data_dir(at)).unwrap();
@@ -79,6 +79,7 @@ fn unpack(archive: &Path, cluster: &Cluster) {
 fn start_all(cluster: &mut Cluster) {
     (0..cluster.size()).for_each(|at| cluster.restart(at));
     cluster.wait_until_ready();
+    cluster.kv("cluster upgrade").succeeds();
 }
 
 /// Stops the nodes, none of which may have found corruption.
@@ -89,21 +90,20 @@ fn stop_all(cluster: &mut Cluster) {
     }
 }
 
-fn token_of_chief(release: Pinned) -> String {
-    fs::read_to_string(release.fixtures().join("files/chief.token")).unwrap().trim_end().to_owned()
+fn token_of_chief(release: &str) -> String {
+    fs::read_to_string(fixture(release).join("files/chief.token")).unwrap().trim_end().to_owned()
 }
 
 /// Nodes on copies of the directories in a folder answer what is written there.
 #[track_caller]
-fn check(release: Pinned, name: &str, node_count: usize) {
-    let folder = release.fixtures().join("data").join(name);
-    let mut cluster = Cluster::builder(node_count).level(release.level).prepare();
+fn check(path: &str, node_count: usize) {
+    let folder = fixture(path);
+    let mut cluster = Cluster::builder(node_count).level(Level(0)).prepare();
     for at in 0..cluster.size() {
         copy(&folder.join(format!("n{}", at + 1)), &cluster.data_dir(at));
         check_whole(&cluster.data_dir(at));
-        cluster.restart(at);
     }
-    cluster.wait_until_ready();
+    start_all(&mut cluster);
     let connect = |at| Raw::welcomed(&cluster.address(at), client_hello());
     let mut nodes: Vec<_> = (0..cluster.size()).map(connect).collect();
     let answers = fs::read_to_string(folder.join("answers.txt")).unwrap();
@@ -115,8 +115,8 @@ fn check(release: Pinned, name: &str, node_count: usize) {
         let Frame::Reply(expected) = frame(reply, "< ") else { panic!("{what}") };
         assert_eq!(ask(&mut nodes, &request), expected, "{what}");
     }
-    if release != FIRST {
-        transcript::check(release, &format!("data/{name}/kv.txt"), &cluster);
+    if folder.join("kv.txt").exists() {
+        transcript::check(&format!("{path}/kv.txt"), &cluster);
     }
     // They also go on, with the keys that were locked as well.
     for number in 0..20 {
@@ -126,60 +126,59 @@ fn check(release: Pinned, name: &str, node_count: usize) {
 }
 
 #[test]
-fn log_of_the_first_release_is_read() {
-    check(FIRST, "log", 1);
+fn log_of_0_1_is_read() {
+    check("r0/data/log", 1);
 }
 
 #[test]
-fn tables_of_the_first_release_are_read() {
-    check(FIRST, "tables", 1);
+fn tables_of_0_1_are_read() {
+    check("r0/data/tables", 1);
 }
 
 #[test]
-fn cluster_of_the_first_release_with_moved_shards_goes_on() {
-    check(FIRST, "moved", 4);
+fn cluster_of_0_1_with_moved_shards_goes_on() {
+    check("r0/data/moved", 4);
 }
 
 #[test]
-fn log_of_the_second_release_is_read() {
-    check(SECOND, "log", 1);
+fn log_of_0_2_is_read() {
+    check("r1/data/log", 1);
 }
 
 #[test]
-fn tables_of_a_cluster_of_the_second_release_are_read() {
-    check(SECOND, "tables", 3);
+fn tables_of_a_cluster_of_0_2_are_read() {
+    check("r1/data/tables", 3);
 }
 
 #[test]
 #[ignore = "needs curl and redis-cli"]
-fn streams_scripts_and_receipts_of_the_second_release_are_read() {
-    let mut cluster = Cluster::builder(1).level(SECOND.level).prepare();
-    unpack(&SECOND.fixtures().join("data/ports/nodes.tar.gz"), &cluster);
+fn streams_scripts_and_receipts_of_0_2_are_read() {
+    let mut cluster = Cluster::builder(1).level(Level(0)).prepare();
+    unpack("r1/data/ports/nodes.tar.gz", &cluster);
     start_without_etcd(&mut cluster);
-    transcript::check_with_tools(SECOND, "data/ports/kv.txt", &cluster);
+    transcript::check_with_tools("r1/data/ports/kv.txt", &cluster);
 }
 
 #[test]
 #[ignore = "needs curl and redis-cli"]
-fn secure_cluster_of_the_third_release_keeps_everything_before_and_after_the_raise() {
-    let mut cluster = secure::prepare(Cluster::builder(3).level(THIRD.level), None);
-    unpack(&THIRD.fixtures().join("data/nodes.tar.gz"), &cluster);
-    secure::log_in(&mut cluster, &token_of_chief(THIRD));
-    for level in [THIRD.level, Level::NEWEST] {
+fn secure_cluster_of_0_3_keeps_everything() {
+    let mut cluster = secure::prepare(Cluster::builder(3).level(Level(0)), None);
+    unpack("r2/data/nodes.tar.gz", &cluster);
+    secure::log_in(&mut cluster, &token_of_chief("r2"));
+    // The second time, the directories are those of this release.
+    for _ in 0..2 {
         start_all(&mut cluster);
-        assert_eq!(cluster.client().levels().unwrap().level, level);
-        transcript::check_with_tools(THIRD, "content.txt", &cluster);
-        transcript::check_with_tools(THIRD, "data/kv.txt", &cluster);
-        cluster.kv("cluster upgrade").succeeds();
+        transcript::check_with_tools("r2/content.txt", &cluster);
+        transcript::check_with_tools("r2/data/kv.txt", &cluster);
         stop_all(&mut cluster);
     }
 }
 
 /// A node treats an unreadable `RUNS` or `ACCESS` as missing and recovers, so the test above would not notice.
 #[test]
-fn runs_and_access_files_of_the_third_release_are_read() {
+fn runs_and_access_files_of_0_3_are_read() {
     let cluster = Cluster::builder(1).prepare();
-    unpack(&THIRD.fixtures().join("data/nodes.tar.gz"), &cluster);
+    unpack("r2/data/nodes.tar.gz", &cluster);
     let vfs = Arc::new(OsVfs::new(cluster.data_dir(0)).unwrap());
     let options = OpenOptions::new("kv", NodeId(1), Incarnation(1));
     let opened = kv_storage::open(vfs.clone(), options).unwrap();
@@ -194,76 +193,57 @@ fn runs_and_access_files_of_the_third_release_are_read() {
     assert!(!access.is_open() && ann.roles.contains("shop") && ann.tokens.contains_key("laptop"));
 }
 
-/// When the transcripts of a data directory run. They change the data, so each stage starts from a new copy.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Stage {
-    BeforeUpgrade,
-    /// After `kv cluster upgrade` and a restart. The level is the same while this tree has not added one.
-    AfterUpgrade,
-}
-
-/// Starts nodes on the directories in an archive of the fourth release, and runs transcripts against them.
-fn check_fourth(archive: &str, node_count: usize, stage: Stage, transcripts: &[&str]) {
-    let mut cluster = Cluster::builder(node_count).level(FOURTH.level).frontends().prepare();
-    unpack(&FOURTH.fixtures().join(archive), &cluster);
-    // Only the cluster of three has users.
-    if node_count == 3 {
-        let token = token_of_chief(FOURTH);
+/// Starts nodes on the directories in an archive, restarts them once, and runs transcripts against them.
+fn check_archive(archive: &str, node_count: usize, transcripts: &[&str]) {
+    let mut cluster = Cluster::builder(node_count).level(Level(0)).frontends().prepare();
+    unpack(archive, &cluster);
+    // Only this cluster has users.
+    if archive == "r3/data/nodes.tar.gz" {
+        let token = token_of_chief("r3");
         let mut options = Options::default();
         options.credentials = Some(Credentials::token(token.clone()));
         cluster.connect_with(options);
         cluster.kv_env.insert("KV_TOKEN", token);
     }
     start_all(&mut cluster);
-    assert_eq!(cluster.client().levels().unwrap().level, FOURTH.level);
-    if stage == Stage::AfterUpgrade {
-        cluster.kv("cluster upgrade").succeeds();
-        stop_all(&mut cluster);
-        start_all(&mut cluster);
-        assert_eq!(cluster.client().levels().unwrap().level, Level::NEWEST);
-    }
-    for name in transcripts {
-        transcript::check(FOURTH, name, &cluster);
+    stop_all(&mut cluster);
+    start_all(&mut cluster);
+    for path in transcripts {
+        transcript::check(path, &cluster);
     }
     stop_all(&mut cluster);
 }
 
 #[test]
-fn cluster_of_the_fourth_release_keeps_everything() {
-    check_fourth("data/nodes.tar.gz", 3, Stage::BeforeUpgrade, &["data/kv.txt", "content.txt"]);
+fn cluster_of_0_4_keeps_everything() {
+    check_archive("r3/data/nodes.tar.gz", 3, &["r3/data/kv.txt", "r3/content.txt"]);
 }
 
 #[test]
-#[ignore = "slow"]
-fn cluster_of_the_fourth_release_keeps_everything_after_the_upgrade() {
-    check_fourth("data/nodes.tar.gz", 3, Stage::AfterUpgrade, &["data/kv.txt", "content.txt"]);
+fn standby_of_0_4_is_promoted() {
+    check_archive("r3/data/standby.tar.gz", 1, &["r3/data/standby.txt", "r3/content.txt"]);
 }
 
 #[test]
-fn standby_of_the_fourth_release_is_promoted() {
-    let transcripts = ["data/standby.txt", "content.txt"];
-    check_fourth("data/standby.tar.gz", 1, Stage::BeforeUpgrade, &transcripts);
+fn keys_that_0_4_wrote_while_time_lagged_do_not_expire_early() {
+    check_archive("r3/lagged/node.tar.gz", 1, &["r3/lagged/kv.txt"]);
 }
 
 #[test]
-#[ignore = "slow"]
-fn standby_of_the_fourth_release_is_promoted_after_the_upgrade() {
-    let transcripts = ["data/standby.txt", "content.txt"];
-    check_fourth("data/standby.tar.gz", 1, Stage::AfterUpgrade, &transcripts);
+fn node_of_0_5_keeps_everything() {
+    check_archive("r4/data/node.tar.gz", 1, &["r4/data/node.txt", "r4/content.txt"]);
 }
 
 #[test]
-fn keys_that_the_fourth_release_wrote_while_time_lagged_do_not_expire_early() {
-    for stage in [Stage::BeforeUpgrade, Stage::AfterUpgrade] {
-        check_fourth("lagged/node.tar.gz", 1, stage, &["lagged/kv.txt"]);
-    }
+fn standby_of_0_5_is_promoted() {
+    check_archive("r4/data/standby.tar.gz", 1, &["r4/data/standby.txt", "r4/content.txt"]);
 }
 
 /// A node treats an unreadable `ACCESS` as missing and recovers, so the tests above would not notice.
 #[test]
-fn access_file_of_the_fourth_release_is_read() {
+fn access_file_of_0_4_is_read() {
     let cluster = Cluster::builder(1).prepare();
-    unpack(&FOURTH.fixtures().join("data/nodes.tar.gz"), &cluster);
+    unpack("r3/data/nodes.tar.gz", &cluster);
     let vfs = Arc::new(OsVfs::new(cluster.data_dir(0)).unwrap());
     let options = OpenOptions::new("kv", NodeId(1), Incarnation(1));
     let identity = kv_storage::open(vfs.clone(), options).unwrap().recovered.identity;

@@ -1,4 +1,4 @@
-//! No tool of this release or of an earlier one can tell that a string is stored in chunks.
+//! No tool of this release or of the last one can tell that a string is stored in chunks.
 
 use std::process::{Command, Output};
 

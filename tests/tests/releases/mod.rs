@@ -1,32 +1,22 @@
-//! The promises of the releases: their data open, their programs compile, their commands answer the
-//! same, and their clusters can be upgraded. The evidence is in `tests/fixtures`, and is never changed.
+//! The promises of the releases: the data of all of them opens, and the programs, scripts and clusters of the last one
+//! keep working. The evidence is in `tests/fixtures`.
 
+mod binaries;
 mod data;
-#[allow(clippy::all, deprecated, reason = "it stays as it was written")]
-#[path = "../../fixtures/r0/client.rs"]
-mod first_client;
-#[allow(clippy::all, deprecated, reason = "it stays as it was written")]
-#[path = "../../fixtures/r3/client.rs"]
-mod fourth_client;
 mod large_strings;
-mod last_binaries;
 mod log;
-mod older_binaries;
+#[allow(clippy::all, reason = "it stays as it was written")]
+#[path = "../../fixtures/r4/program/parts.rs"]
+mod program;
 mod script;
-#[allow(clippy::all, deprecated, reason = "it stays as it was written")]
-#[path = "../../fixtures/r1/client.rs"]
-mod second_client;
 mod secure;
-#[allow(clippy::all, deprecated, reason = "it stays as it was written")]
-#[path = "../../fixtures/r2/client.rs"]
-mod third_client;
 mod transcript;
 mod upgrade;
 
 use std::fmt::Debug;
 use std::process::Output;
 
-use kv_tests::cluster::{Builder, Cluster};
+use kv_tests::cluster::Cluster;
 use kv_tests::release::Release;
 use kv_tests::wait;
 
@@ -35,26 +25,19 @@ fn bytes(hex: &str) -> Vec<u8> {
     (0..hex.len()).step_by(2).map(digits).collect()
 }
 
-/// Describes a cluster that an old release will create.
-fn builder_of(old: &Release, node_count: usize) -> Builder {
-    Cluster::builder(node_count).level(old.pinned.initial_level())
-}
-
-/// Starts a cluster of an old release, at the highest level that it knows.
+/// Starts a cluster of an old release.
 fn start_old(old: &Release, node_count: usize) -> Cluster {
-    let mut cluster = builder_of(old, node_count).prepare();
+    let mut cluster = Cluster::builder(node_count).prepare();
     for at in 0..node_count {
         cluster.start_with(at, old.kv_node(&cluster.command(at)));
     }
     cluster.wait_until_ready();
-    if old.pinned.initial_level() < old.pinned.level {
-        cluster.kv("cluster upgrade").succeeds();
-    }
+
     cluster
 }
 
-/// Starts the only node with the frontends of 0.2.0. With `--etcd`, it would create the keyspace `kv.system`, which
-/// the transcripts of that release do not list.
+/// Starts the only node with all frontends but `--etcd`. That would create the keyspace `kv.system`, which some
+/// transcripts do not list.
 fn start_without_etcd(cluster: &mut Cluster) {
     let ports = cluster.ports(0);
     let mut command = cluster.command(0);
@@ -75,17 +58,10 @@ fn result_of(output: &Output) -> Result<(), String> {
     Err(String::from_utf8_lossy(&output.stderr).into_owned())
 }
 
-/// The pinned programs do not repeat a transaction that a change of leader aborts, though leaders move in a new
-/// cluster, and after a join. That is a right answer in every release, so they begin again. Other errors count at once.
+/// The pinned program does not retry a transaction that a change of leader aborts, though leaders move in a new
+/// cluster, and after a join. That is a right answer, so it begins again, in at most four clusters.
 fn run_undisturbed<E: Debug>(run: impl Fn() -> Result<(), E>) {
-    run_despite(&[LEADER_CHANGED], run);
-}
-
-const LEADER_CHANGED: &str = "Aborted(LeaderChanged";
-
-/// Begins again after an error that names one of `disturbances`, in at most four clusters.
-fn run_despite<E: Debug>(disturbances: &[&str], run: impl Fn() -> Result<(), E>) {
-    let is_disturbed = |error: &E| disturbances.iter().any(|it| format!("{error:?}").contains(it));
+    let is_disturbed = |error: &E| format!("{error:?}").contains("Aborted(LeaderChanged");
     (0..3)
         .map(|_| run())
         .find(|it| !it.as_ref().is_err_and(is_disturbed))
@@ -93,38 +69,30 @@ fn run_despite<E: Debug>(disturbances: &[&str], run: impl Fn() -> Result<(), E>)
         .unwrap();
 }
 
-#[test]
-fn program_written_for_the_first_release_does_the_same() {
+/// Runs a part of the pinned program against a new cluster. `run` gets the arguments of its `main`.
+fn run_program<E: Debug>(part: &str, run: impl Fn(&[String]) -> Result<(), E>) {
     run_undisturbed(|| {
-        let mut cluster = Cluster::start(3);
-        let endpoints: Vec<_> = (0..3).map(|at| cluster.address(at)).collect();
-        let newcomer = cluster.start_another(false);
-        wait::until("the newcomer answers", || cluster.status(newcomer));
-        first_client::run(&endpoints, &cluster.address(newcomer))
+        let mut cluster = match part {
+            "secure" => secure::start(1, None),
+            "keys" | "values" => Cluster::start(3),
+            _ => Cluster::start(1),
+        };
+        let mut args = vec![part.to_owned(), cluster.endpoints()];
+        if part == "keys" {
+            let newcomer = cluster.start_another(false);
+            wait::until("the newcomer answers", || cluster.status(newcomer));
+            args.push(cluster.address(newcomer));
+        } else if part == "secure" {
+            args.push(cluster.path("certs").display().to_string());
+            args.push(secure::ROOT_PASSWORD.to_owned());
+        }
+        run(&args)
     });
 }
 
 #[test]
-fn program_written_for_the_second_release_does_the_same() {
-    run_undisturbed(|| {
-        let cluster = Cluster::start(3);
-        let endpoints: Vec<String> = (0..3).map(|at| cluster.address(at)).collect();
-        second_client::run(&endpoints)
-    });
-}
-
-#[test]
-fn program_written_for_the_third_release_does_the_same() {
-    run_undisturbed(|| {
-        let cluster = secure::start(1, None);
-        third_client::run(&[cluster.address(0)], &cluster.path("certs"), secure::ROOT_PASSWORD)
-    });
-}
-
-#[test]
-fn program_written_for_the_fourth_release_does_the_same() {
-    run_undisturbed(|| {
-        let cluster = Cluster::start(1);
-        fourth_client::run(&[cluster.address(0)])
-    });
+fn a_program_of_the_last_release_compiles_and_does_the_same() {
+    for part in program::PARTS {
+        run_program(part, program::run);
+    }
 }

@@ -1,9 +1,9 @@
-//! Scripts of the releases, and the files that their commands wrote.
+//! Scripts of the last release, and the backups and exports of all releases.
 //!
 //! What would go wrong: somebody's script fails after an upgrade, or a backup cannot be restored.
 
 use kv_tests::cluster::Cluster;
-use kv_tests::release::{FIRST, FOURTH, Pinned, SECOND, THIRD};
+use kv_tests::release::fixture;
 use kv_tests::{build, ports};
 
 use super::transcript::{check, check_with_tools};
@@ -20,117 +20,89 @@ fn with_frontends() -> Cluster {
 }
 
 #[test]
-fn commands_of_the_first_release_answer_as_ever() {
-    check(FIRST, "kv.txt", &Cluster::start(3));
+fn commands_give_the_same_output() {
+    check("r4/scripts/keys.txt", &Cluster::start(3));
+    check("r4/scripts/values.txt", &Cluster::start(3));
 }
 
 #[test]
-fn commands_of_the_second_release_answer_as_ever() {
-    check(SECOND, "kv.txt", &Cluster::start(3));
-}
-
-#[test]
-#[ignore = "needs curl and redis-cli"]
-fn routes_of_the_second_release_answer_as_ever() {
-    check_with_tools(SECOND, "http.txt", &with_redis_and_http());
+fn queries_give_the_same_output() {
+    check("r4/scripts/queries.txt", &Cluster::start(1));
+    check("r4/scripts/kept.txt", &Cluster::start(1));
 }
 
 #[test]
 #[ignore = "needs curl and redis-cli"]
-fn redis_port_of_the_second_release_answers_as_ever() {
-    check_with_tools(SECOND, "redis.txt", &with_redis_and_http());
+fn commands_give_the_same_output_with_tls_and_users() {
+    check_with_tools("r4/scripts/secure.txt", &secure::start(1, None));
 }
 
 #[test]
 #[ignore = "needs curl and redis-cli"]
-fn backups_of_the_second_release_are_restored() {
-    check_with_tools(SECOND, "files/backups.txt", &with_redis_and_http());
-}
-
-#[test]
-fn exports_of_the_second_release_are_read_and_written_as_ever() {
-    check(SECOND, "files/exports.txt", &Cluster::start(1));
-}
-
-#[test]
-#[ignore = "needs curl and redis-cli"]
-fn commands_of_the_third_release_give_the_same_output() {
-    check_with_tools(THIRD, "kv.txt", &secure::start(1, None));
-}
-
-#[test]
-#[ignore = "needs curl and redis-cli"]
-fn http_and_redis_apis_of_the_third_release_give_the_same_responses() {
+fn curl_and_redis_cli_get_the_same_responses() {
+    check_with_tools("r4/scripts/http-keys.txt", &with_redis_and_http());
+    check_with_tools("r4/scripts/redis-values.txt", &with_redis_and_http());
     let cluster = with_frontends();
-    check_with_tools(THIRD, "http.txt", &cluster);
-    check_with_tools(THIRD, "redis.txt", &cluster);
+    check_with_tools("r4/scripts/http-feeds.txt", &cluster);
+    check_with_tools("r4/scripts/redis-streams.txt", &cluster);
 }
 
 #[test]
-#[ignore = "needs curl and redis-cli"]
-fn backups_of_the_third_release_are_restored_with_users_and_indexes() {
-    let cluster = secure::start(1, None);
-    check_with_tools(THIRD, "files/backups.txt", &cluster);
-    check_with_tools(THIRD, "content.txt", &cluster);
-}
-
-#[test]
-fn commands_of_the_fourth_release_give_the_same_output() {
-    check(FOURTH, "kv.txt", &Cluster::start(1));
-}
-
-#[test]
-fn surprising_behavior_of_the_fourth_release_is_kept() {
-    check(FOURTH, "kept.txt", &Cluster::start(1));
-}
-
-#[test]
-fn http_api_of_the_fourth_release_gives_the_same_responses() {
-    check(FOURTH, "http.txt", &with_frontends());
-}
-
-#[test]
-fn redis_api_of_the_fourth_release_gives_the_same_responses() {
+fn frontends_give_the_same_responses() {
+    check("r4/scripts/http-queries.txt", &with_frontends());
+    check("r4/scripts/etcd.txt", &with_frontends());
     let sentinel = ["--redis-sentinel", "kv", "--redis-advertise", "redis.example:6379"];
-    check(FOURTH, "redis.txt", &Cluster::builder(1).frontends().options(&sentinel).start());
+    let cluster = Cluster::builder(1).frontends().options(&sentinel).start();
+    check("r4/scripts/redis-sentinel.txt", &cluster);
 }
 
 #[test]
-fn etcd_api_of_the_fourth_release_gives_the_same_responses() {
-    check(FOURTH, "etcd.txt", &with_frontends());
+#[ignore = "needs curl and redis-cli"]
+fn backups_of_0_2_are_restored() {
+    check_with_tools("r1/files/backups.txt", &with_redis_and_http());
 }
 
 #[test]
-fn backup_and_change_files_of_the_fourth_release_are_restored() {
+fn exports_of_0_2_are_read_and_written_as_ever() {
+    check("r1/files/exports.txt", &Cluster::start(1));
+}
+
+#[test]
+#[ignore = "needs curl and redis-cli"]
+fn backups_of_0_3_are_restored_with_users_and_indexes() {
+    let cluster = secure::start(1, None);
+    check_with_tools("r2/files/backups.txt", &cluster);
+    check_with_tools("r2/content.txt", &cluster);
+}
+
+#[test]
+fn backup_and_change_files_of_0_4_are_restored() {
     let cluster = with_frontends();
-    check(FOURTH, "files/backups.txt", &cluster);
-    check(FOURTH, "content.txt", &cluster);
+    check("r3/files/backups.txt", &cluster);
+    check("r3/content.txt", &cluster);
 }
 
 #[test]
-fn backups_that_the_fourth_release_took_while_time_lagged_are_restored() {
-    check(FOURTH, "lagged/backups.txt", &with_frontends());
+fn backups_that_0_4_took_while_time_lagged_are_restored() {
+    check("r3/lagged/backups.txt", &with_frontends());
 }
 
 #[test]
-fn options_of_the_second_release_are_known() {
-    check_options(SECOND, 100);
+fn backup_and_patches_of_0_5_are_restored() {
+    let cluster = with_frontends();
+    check("r4/files/backups.txt", &cluster);
+    check("r4/content.txt", &cluster);
 }
 
 #[test]
-fn options_of_the_third_release_are_known() {
-    check_options(THIRD, 50);
+fn backups_and_exports_of_each_release_give_the_same_keys() {
+    check("r4/files/exports.txt", &Cluster::start(1));
 }
 
 #[test]
-fn options_of_the_fourth_release_are_known() {
-    check_options(FOURTH, 20);
-}
-
-/// An option may become a hidden alias, so the test does not look into the help.
-fn check_options(release: Pinned, commands_min: usize) {
-    let lines = std::fs::read_to_string(release.fixtures().join("options.txt")).unwrap();
-    assert!(lines.lines().count() > commands_min, "the commands are found");
+fn options_of_the_last_release_are_known() {
+    let lines = std::fs::read_to_string(fixture("r4/options.txt")).unwrap();
+    assert!(lines.lines().count() > 150, "the commands are found");
     let nobody = format!("127.0.0.1:{}", ports::free(1)[0]);
     for line in lines.lines() {
         let (options, words): (Vec<&str>, Vec<&str>) =

@@ -9,15 +9,12 @@ use kv_tests::cluster::{Builder, Cluster};
 use kv_tests::release::Release;
 use kv_tests::run::Run;
 
-use super::builder_of;
-
 /// In the transcripts, every user's password has this form.
 pub(super) const ROOT_PASSWORD: &str = "password of root";
 
 /// Starts a new cluster of the `old` release, or of this tree, and logs in as `root`.
 pub(super) fn start(count: usize, old: Option<&Release>) -> Cluster {
-    let builder = old.map_or_else(|| Cluster::builder(count), |old| builder_of(old, count));
-    let mut cluster = prepare(builder, old);
+    let mut cluster = prepare(Cluster::builder(count), old);
     for at in 0..count {
         cluster.start_with(at, run_by(old, cluster.command(at)));
     }

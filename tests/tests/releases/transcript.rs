@@ -1,5 +1,5 @@
-//! Transcripts: shell commands with their standard output and exit codes. The head of `tests/fixtures/r0/kv.txt`
-//! describes the format, and `tests/fixtures/r3/README.md` the steps that start with `@`.
+//! Transcripts: shell commands with their standard output and exit codes. `tests/fixtures/README.md` describes the
+//! format.
 
 use std::fs;
 use std::io::{BufRead as _, BufReader};
@@ -7,7 +7,7 @@ use std::path::Path;
 
 use kv_tests::cluster::{Cluster, Ports};
 use kv_tests::redis::Connection;
-use kv_tests::release::Pinned;
+use kv_tests::release::fixture;
 use kv_tests::run::{Printed, Run};
 use kv_tests::{build, http, ports, require, wait};
 use serde_json::Value as Json;
@@ -22,8 +22,6 @@ const FUNCTIONS: &str = r#"
 
 /// As the last expected line of a response: the rest, such as an endless stream, is not read.
 const MORE: &str = "...";
-/// Requests that a release did not implement, with the output that they have now. The transcripts never change.
-const IMPLEMENTED: [(&str, [&str; 2]); 1] = [("@etcd maintenance/defragment '{}'", ["200", "{}"])];
 
 /// A command with what is expected of it.
 #[derive(Debug, Default)]
@@ -162,10 +160,6 @@ fn run(path: &Path, cluster: &Cluster, at: usize, variables: Vec<(&str, String)>
     let mut session = Session { cluster, at, variables, directory: directory.path(), redis: None };
     let mut version = String::new();
     for mut step in steps {
-        if let Some((_, output)) = IMPLEMENTED.iter().find(|(command, _)| *command == step.command)
-        {
-            step.output = output.map(String::from).into();
-        }
         let filled = |text: &str| text.replace("{version}", &version).replace("{nobody}", &nobody);
         let (command, input) = (filled(&step.command), filled(&step.input));
         let printed = if let Some(words) = command.strip_prefix('@') {
@@ -186,31 +180,31 @@ fn run(path: &Path, cluster: &Cluster, at: usize, variables: Vec<(&str, String)>
     }
 }
 
-/// Runs a transcript of a release, with all nodes as the endpoints of `kv`.
+/// Runs a transcript below `tests/fixtures`, with all nodes as the endpoints of `kv`.
 #[track_caller]
-pub(super) fn check(release: Pinned, name: &str, cluster: &Cluster) {
-    check_with(release, name, cluster, &[]);
+pub(super) fn check(path: &str, cluster: &Cluster) {
+    check_with(path, cluster, &[]);
 }
 
 /// Like [`check`], with more environment variables.
 #[track_caller]
-pub(super) fn check_with(
-    release: Pinned,
-    name: &str,
-    cluster: &Cluster,
-    variables: &[(&str, String)],
-) {
-    let mut all = vec![("FIXTURES", release.fixtures().display().to_string())];
+pub(super) fn check_with(path: &str, cluster: &Cluster, variables: &[(&str, String)]) {
+    let mut all = vec![release_folder(path)];
     all.extend_from_slice(variables);
-    run(&release.fixtures().join(name), cluster, 0, all);
+    run(&fixture(path), cluster, 0, all);
 }
 
-/// Runs a transcript of a release that uses `curl` and `redis-cli`, against the first node.
+/// Runs a transcript below `tests/fixtures` that uses `curl` and `redis-cli`, against the first node.
 #[track_caller]
-pub(super) fn check_with_tools(release: Pinned, name: &str, cluster: &Cluster) {
+pub(super) fn check_with_tools(path: &str, cluster: &Cluster) {
     require_tools();
-    let variables = [("FIXTURES", release.fixtures().display().to_string())];
-    check_at_node(&release.fixtures().join(name), cluster, 0, &variables);
+    check_at_node(&fixture(path), cluster, 0, &[release_folder(path)]);
+}
+
+/// The variable by which a transcript finds the other files of its release.
+fn release_folder(path: &str) -> (&'static str, String) {
+    let (release, _) = path.split_once('/').unwrap();
+    ("FIXTURES", fixture(release).display().to_string())
 }
 
 /// A missing tool would only show as missing output, because the functions pipe theirs.

@@ -1,4 +1,4 @@
-//! A cluster of each release is upgraded node by node while clients of that release and of this one
+//! A cluster of the last release is upgraded node by node while clients of that release and of this one
 //! work, one node goes back on the way, and the cluster is raised in the end.
 //!
 //! What would go wrong: old and new nodes do not understand each other, or make different states of
@@ -18,11 +18,10 @@ use kv_core::op::{Row, Value};
 use kv_tests::cluster::Cluster;
 use kv_tests::process::Process;
 use kv_tests::recorder::Recorder;
-use kv_tests::release::{Pinned, Release};
-use kv_tests::run::Run;
+use kv_tests::release::{LAST, Release};
 use kv_tests::{build, content, wait, workspace_root};
 
-use super::{builder_of, result_of, secure, transcript};
+use super::{result_of, secure, transcript};
 
 const NODES: usize = 3;
 /// Few, so that each has many entries: replicas compare their states every so many of them.
@@ -31,7 +30,7 @@ const SHARDS: u64 = 2;
 const RECORDED_CLIENTS: usize = 3;
 /// Writes of each kind that must be acknowledged before the next step.
 const STEP: u64 = 5;
-/// Updates that go with each batch of a release that has types. Replicas of both releases apply
+/// Updates that go with each batch. Replicas of both releases apply
 /// them and the sweeps that follow, and compare their states.
 const TYPED_UPDATES: &str = "counter add pairs\nlist push-back history pair\n\
     sorted-set increment board ann 0.1\nhash set user seen now\nhash expire user seen 300ms\n";
@@ -44,7 +43,7 @@ struct Load {
     single: AtomicU64,
     /// The last value of `left` and `right` that was.
     pair: AtomicU64,
-    /// The number of increments in an eventual keyspace, if the release has those.
+    /// The number of increments in an eventual keyspace.
     visits: AtomicU64,
 }
 
@@ -113,10 +112,9 @@ struct Upgrade<'a> {
 
 impl<'a> Upgrade<'a> {
     fn start(old: &'a Release, security: Security) -> Self {
-        let builder = builder_of(old, NODES).options(&["--shards", &SHARDS.to_string()]);
+        let builder = Cluster::builder(NODES).options(&["--shards", &SHARDS.to_string()]);
         let cluster = match security {
-            Security::None if old.pinned.level >= Level::ETCD => builder.frontends().prepare(),
-            Security::None => builder.prepare(),
+            Security::None => builder.frontends().prepare(),
             Security::TlsAndUsers => secure::prepare(builder, Some(old)),
         };
         let mut this = Self { cluster, old, security };
@@ -147,8 +145,7 @@ impl<'a> Upgrade<'a> {
     fn check_each_node(&self) {
         let name = match self.security {
             Security::TlsAndUsers => "logins.txt",
-            Security::None if self.old.pinned.level >= Level::ETCD => "frontends.txt",
-            Security::None => return,
+            Security::None => "frontends.txt",
         };
         let path = workspace_root().join("tests/tests/releases").join(name);
         let variables = [("OLD_KV", self.old.kv().get_program().display().to_string())];
@@ -157,7 +154,7 @@ impl<'a> Upgrade<'a> {
 
     /// False until this tree adds a level to that of the last release.
     fn needs_raise(&self) -> bool {
-        self.old.pinned.level < Level::NEWEST
+        Level(4) < Level::NEWEST
     }
 
     fn exchange_all(&mut self, load: &Load) {
@@ -211,11 +208,7 @@ impl<'a> Upgrade<'a> {
         let before = content(&dir);
         let output = self.old_node(0).stdin(Stdio::null()).output().unwrap();
         let said = String::from_utf8_lossy(&output.stderr).into_owned();
-        let reason: String = match self.old.pinned.level {
-            Level::FIRST => "format version 4".to_owned(),
-            // The releases word this differently, but all name the level that they found.
-            _ => Level::NEWEST.to_string(),
-        };
+        let reason: String = Level::NEWEST.to_string();
         assert!(!output.status.success() && said.contains(&reason), "{said}");
         assert!(content(&dir) == before, "it has changed the data");
         let mut doctor = build::kv_node();
@@ -227,11 +220,11 @@ impl<'a> Upgrade<'a> {
     }
 }
 
-pub(super) fn exchange_under_load(pinned: Pinned, security: Security) {
+pub(super) fn exchange_under_load(security: Security) {
     if security == Security::TlsAndUsers {
         transcript::require_tools();
     }
-    let old = Release::build(pinned);
+    let old = Release::build(LAST);
     let mut upgrade = Upgrade::start(&old, security);
     let cluster: &Cluster = &upgrade.cluster;
     let (endpoints, kv_env) = (cluster.endpoints(), cluster.kv_env.clone());
@@ -244,28 +237,20 @@ pub(super) fn exchange_under_load(pinned: Pinned, security: Security) {
         let words: Vec<&str> = line.split(' ').collect();
         result_of(&kv(&words).current_dir(cluster.path("")).output().unwrap()).expect(line);
     };
-    let is_typed = pinned.level >= Level::VALUES;
-    if is_typed {
-        set_up("cluster upgrade");
-        set_up("keyspace create visits --eventual");
-    }
+    set_up("keyspace create visits --eventual");
     if security == Security::TlsAndUsers {
         std::fs::write(cluster.path("password"), "password of ann").unwrap();
         set_up("role add shop");
         set_up("role grant shop write default --prefix cart/");
         set_up("user add ann --role shop --password-file password");
     }
-    if pinned.level >= Level::ZONES {
-        (1..=NODES).for_each(|id| set_up(&format!("cluster set-zone n{id} zone-{id}")));
-        set_up("cluster prefer-zone zone-2");
-    }
-    let watch: Option<Process> = (pinned.level >= Level::INDEXES).then(|| {
-        set_up("index create by-number --prefix left --path $:integer");
-        set_up("feed on");
-        let start: String = cluster.client().put("single", "0").unwrap().0.to_string();
-        let command: Command = kv(&["watch", "single", "--after", &start]);
-        Process::start_with_output(command, &cluster.path("watch.log"))
-    });
+    (1..=NODES).for_each(|id| set_up(&format!("cluster set-zone n{id} zone-{id}")));
+    set_up("cluster prefer-zone zone-2");
+    set_up("index create by-number --prefix left --path $:integer");
+    set_up("feed on");
+    let start: String = cluster.client().put("single", "0").unwrap().0.to_string();
+    let watch = kv(&["watch", "single", "--after", &start]);
+    let watch = Process::start_with_output(watch, &cluster.path("watch.log"));
     let (load, recorder) = (Load::default(), Recorder::default());
     thread::scope(|scope| {
         for _ in 0..RECORDED_CLIENTS {
@@ -280,15 +265,12 @@ pub(super) fn exchange_under_load(pinned: Pinned, security: Security) {
         });
         scope.spawn(|| {
             load.run(&load.pair, |number| {
-                let typed = if is_typed { TYPED_UPDATES } else { "" };
-                (kv(&["batch"]), format!("put left {number}\nput right {number}\n{typed}"))
+                (kv(&["batch"]), format!("put left {number}\nput right {number}\n{TYPED_UPDATES}"))
             });
         });
-        if is_typed {
-            let add = ["--keyspace", "visits", "--quorum", "2", "counter", "add", "today"];
-            let (load, kv) = (&load, &kv);
-            scope.spawn(move || load.run(&load.visits, |_| (kv(&add), String::new())));
-        }
+        let add = ["--keyspace", "visits", "--quorum", "2", "counter", "add", "today"];
+        let (load, kv) = (&load, &kv);
+        scope.spawn(move || load.run(&load.visits, |_| (kv(&add), String::new())));
         let ended = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
             upgrade.exchange_all(&load);
             upgrade.raise(&load);
@@ -301,15 +283,8 @@ pub(super) fn exchange_under_load(pinned: Pinned, security: Security) {
     });
     let cluster: &mut Cluster = &mut upgrade.cluster;
     check(cluster, &load);
-    if is_typed {
-        check_typed(cluster, &load);
-    }
-    if let Some(watch) = watch {
-        check_index_and_watch(cluster, &load, &watch);
-    }
-    if (Level::INDEXES..Level::JSON_V2).contains(&pinned.level) {
-        check_new_column_types(cluster, kv);
-    }
+    check_typed(cluster, &load);
+    check_index_and_watch(cluster, &load, &watch);
     assert_eq!(recorder.failed_count(), 0, "a restart costs time and no operation");
     let report = kv_check::check(&recorder.into_history());
     assert_eq!(report.verdict, Verdict::Holds, "{report:?}");
@@ -352,20 +327,6 @@ fn check_typed(cluster: &Cluster, load: &Load) {
     assert_eq!(client.list("history").len().unwrap(), load.pair.load(Ordering::Relaxed));
     let visits = client.keyspace("visits").unwrap().with_quorum(3);
     assert_eq!(visits.string("today").get().unwrap(), text(&load.visits));
-}
-
-/// A client of 0.3.0 cannot decode an index with the column types of level 3. It keeps working, and cannot violate it.
-fn check_new_column_types(cluster: &Cluster, old_kv: impl Fn(&[&str]) -> Command) {
-    let run = |line: &str| cluster.kv(line).succeeds();
-    run("put id/1 7.0");
-    run("index create by-id --prefix id/ --path $:integer-v2 --unique");
-    run("index create by-name --prefix name/ --path $:text --unique");
-    let old = |line: &str| Run::new(old_kv(&[])).line(line);
-    let rejected = result_of(&old("put id/2 7").output()).unwrap_err();
-    assert!(rejected.contains("upgrade it to 0.4.0"), "{rejected}");
-    for line in ["put name/1 \"a\"", "index find by-name a", "delete id/1"] {
-        old(line).succeeds();
-    }
 }
 
 /// The index has only the last value, and a watch that ran throughout saw every write once, in order.

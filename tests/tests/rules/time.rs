@@ -4,7 +4,7 @@ use std::process::Command;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use kv_tests::cluster::Cluster;
-use kv_tests::release::{FOURTH, Release};
+use kv_tests::release::{Release, UNSUPPORTED};
 use kv_tests::run::{Printed, Run};
 use kv_tests::wait;
 
@@ -178,10 +178,10 @@ fn an_outage_beyond_the_limit_is_reported_and_left_to_the_operator() {
 }
 
 #[test]
-#[ignore = "needs faketime and the binaries of release 0.4.0"]
-fn a_lagging_cluster_of_the_fourth_release_upgrades_without_losing_a_key() {
-    let old = Release::build(FOURTH);
-    let mut cluster = Cluster::builder(3).level(FOURTH.level).options(&["--shards", "4"]).prepare();
+#[ignore = "runs in .ci/release"]
+fn release_only_a_lagging_cluster_of_0_4_upgrades_without_losing_a_key() {
+    let old = Release::build(UNSUPPORTED);
+    let mut cluster = Cluster::builder(3).options(&["--shards", "4"]).prepare();
     start_at(&mut cluster, "-2h", |command| old.kv_node(&command));
     cluster.kv("put before 1").succeeds();
     (0..3).for_each(|at| cluster.kill(at));
@@ -194,11 +194,7 @@ fn a_lagging_cluster_of_the_fourth_release_upgrades_without_losing_a_key() {
         .arg("CREATE TABLE t (id INTEGER PRIMARY KEY); INSERT INTO t VALUES (1)")
         .succeeds();
 
-    for at in 0..3 {
-        cluster.stop(at);
-        cluster.restart(at);
-        cluster.wait_until_ready();
-    }
+    restart_all(&mut cluster);
     cluster.kv("cluster upgrade").succeeds();
     restart_all(&mut cluster);
     assert!(lag_of_a_write(&cluster) > 6_000);

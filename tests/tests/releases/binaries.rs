@@ -1,0 +1,131 @@
+//! Tests with the binaries of the last release.
+
+use kv_tests::cluster::Cluster;
+use kv_tests::process::Process;
+use kv_tests::release::{LAST, Release};
+use kv_tests::run::Run;
+use kv_tests::{build, wait};
+
+use super::transcript::{check, check_with};
+use super::upgrade::{Security, exchange_under_load};
+use super::{large_strings, program, result_of, run_program, start_old};
+
+#[test]
+#[ignore = "needs the binaries of release 0.5.0"]
+fn nodes_of_the_last_release_are_exchanged_one_by_one_under_load() {
+    exchange_under_load(Security::None);
+}
+
+#[test]
+#[ignore = "needs the binaries of release 0.5.0, curl and redis-cli"]
+fn nodes_of_the_last_release_are_exchanged_one_by_one_with_tls_and_users() {
+    exchange_under_load(Security::TlsAndUsers);
+}
+
+#[test]
+#[ignore = "needs the binaries of release 0.5.0"]
+fn program_of_the_last_release_works() {
+    let old = Release::build(LAST);
+    for part in program::PARTS {
+        run_program(part, |args| result_of(&old.program().args(args).output().unwrap()));
+    }
+}
+
+/// The machine that runs a script may get the new `kv` long before the nodes are upgraded.
+#[test]
+#[ignore = "needs the binaries of release 0.5.0"]
+fn commands_give_the_same_output_with_nodes_of_the_last_release() {
+    let old = Release::build(LAST);
+    for path in ["r4/scripts/queries.txt", "r4/files/backups.txt"] {
+        check(path, &start_old(&old, 1));
+    }
+    check("r4/scripts/values.txt", &start_old(&old, 3));
+}
+
+/// Or long after. The old `kv` has its own logic for SQL, leases and restores.
+#[test]
+#[ignore = "needs the binaries of release 0.5.0"]
+fn kv_of_the_last_release_gives_the_same_output_with_new_nodes() {
+    let old = Release::build(LAST);
+    let (old_kv, others) = (old.directory.display(), build::directory().display());
+    let search_path = format!("{old_kv}:{others}:{}", std::env::var("PATH").unwrap());
+    let variables = [("PATH", search_path)];
+    for names in [&["r4/scripts/queries.txt"][..], &["r4/files/backups.txt", "r4/content.txt"]] {
+        let cluster = Cluster::builder(1).frontends().start();
+        for name in names {
+            check_with(name, &cluster, &variables);
+        }
+    }
+    check_with("r4/scripts/values.txt", &Cluster::start(3), &variables);
+    large_strings::check(|| old.kv());
+}
+
+/// A source cannot know which release reads its change files.
+#[test]
+#[ignore = "needs the binaries of release 0.5.0"]
+fn standby_of_the_last_release_follows_a_new_source() {
+    let old = Release::build(LAST);
+    let directory = tempfile::tempdir().unwrap();
+    let backups = directory.path().to_str().unwrap();
+    let source =
+        Cluster::builder(1).options(&["--backup-to", backups, "--backup-continuous"]).start();
+    let standby = start_old(&old, 1);
+    let restore = |mode: &str| {
+        let kv = Run::new(old.kv()).arg("--endpoints").arg(standby.endpoints());
+        kv.args(["--timeout", "60", "restore", backups, mode])
+    };
+    source.kv("put first 1").succeeds();
+    wait::until("a change file", || directory.path().join("changes").exists().then_some(()));
+    let _follower =
+        Process::start_with_output(restore("--follow").into_command(), &standby.path("follow.log"));
+    wait::until("the standby has the key", || standby.client().get("first").unwrap());
+
+    source.kv("").input("delete first\nput second 2 --ttl 1h\nhash set hash field 3\n").succeeds();
+    restore("--promote").succeeds();
+    standby.check_values(&[("first", None), ("second", Some("2"))]);
+    assert_eq!(standby.kv("hash get hash field").succeeds().stdout, "3\n");
+}
+
+#[test]
+#[ignore = "needs the binaries of release 0.5.0"]
+fn backups_and_a_running_standby_of_the_last_release_last_through_the_upgrade() {
+    let old = Release::build(LAST);
+    let directory = tempfile::tempdir().unwrap();
+    let backups = directory.path().to_str().unwrap();
+    let options = ["--backup-to", backups, "--backup-continuous", "--shards", "4"];
+    let mut source = Cluster::builder(3).options(&options).prepare();
+    (0..3).for_each(|at| source.start_with(at, old.kv_node(&source.command(at))));
+    source.wait_until_ready();
+    let mut standby = start_old(&old, 1);
+    wait::until("a change file", || directory.path().join("changes").exists().then_some(()));
+    let old_kv = Run::new(old.kv()).arg("--endpoints").arg(standby.endpoints());
+    let follow = old_kv.args(["--timeout", "60", "restore", backups, "--follow"]).into_command();
+    let mut follower = Process::start_with_output(follow, &standby.path("follow.log"));
+    let write = |source: &Cluster, standby: &Cluster, key: &str| {
+        let lines = format!("list push-back log {key}\nhash set h {key} 1\nput {key} 1\n");
+        source.kv("--timeout 60").input(lines).succeeds();
+        wait::until("the standby has the key", || {
+            standby.client().get(key.to_owned()).ok().flatten()
+        });
+    };
+    for at in 0..3 {
+        write(&source, &standby, &format!("before-{at}"));
+        source.stop(at);
+        source.restart(at);
+        source.wait_until_ready();
+    }
+    standby.stop(0);
+    standby.restart(0);
+    for cluster in [&source, &standby] {
+        cluster.kv("cluster upgrade --timeout 60").succeeds();
+    }
+    write(&source, &standby, "upgraded");
+    standby.kv("put stray 1").exits(2);
+
+    standby.kv("--timeout 60 restore --promote").arg(backups).succeeds();
+    assert!(follower.wait().success(), "{}", follower.log());
+    standby.kv("--timeout 60 restore --only default --into again").arg(backups).succeeds();
+    let expected = source.kv("export -").succeeds().stdout;
+    standby.kv("export -").succeeds().prints(&expected);
+    standby.kv("export - --keyspace again").succeeds().prints(&expected);
+}
