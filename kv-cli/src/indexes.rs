@@ -8,7 +8,6 @@ use std::os::unix::ffi::OsStringExt as _;
 use bytesize::ByteSize;
 use kv_client::indexes::{Build, Comparison, Definition, Hits, Index, Lookup, Scalar, State};
 use kv_client::{Bytes, ClientError};
-use kv_types::level::FormatLevel;
 use serde_json::{Value as Json, json};
 
 use crate::args::{CreateArgs, FindArgs, IndexCommand};
@@ -36,16 +35,6 @@ pub(crate) fn run(
         IndexCommand::Create(args) => {
             let definition: Definition = definition(args);
             build(session, |on_progress| session.client.create_index(&definition, on_progress))?;
-            if definition.is_unique {
-                let has_v2_types: bool = definition
-                    .columns
-                    .iter()
-                    .any(|column| column.kind.level() >= FormatLevel::JSON_V2);
-                session.remark(&format!(
-                    "kv: clients older than {} cannot write new values to keys covered by this index",
-                    if has_v2_types { "0.4.0" } else { "0.3.0" }
-                ));
-            }
             warnings(session, &definition)
                 .iter()
                 .for_each(|warning| output::warn(session, warning));

@@ -6,7 +6,6 @@ use bytesize::ByteSize;
 use kv_client::blocking::Client;
 use kv_client::{Keyspaces, Setting};
 use kv_types::keyspace::check_new_name;
-use kv_types::level::Level;
 use serde_json::{Value as Json, json};
 
 use crate::args::{KeyspaceArgs, KeyspaceCommand};
@@ -64,8 +63,7 @@ pub(crate) fn run(
                 && io::stderr().is_terminal();
             let is_live = is_asked && client.keyspace(name).is_ok();
             if is_asked && (*purge || is_live) {
-                let is_final: bool = *purge || client.levels()?.level < Level::UNDROP;
-                let how = if is_final {
+                let how = if *purge {
                     "permanently"
                 } else {
                     "(undrop can recover it within the retention period)"

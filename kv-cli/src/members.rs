@@ -272,7 +272,6 @@ pub(crate) fn shrink(
 
 /// The data that eventual keyspaces would lose with a node that cannot hand it over.
 fn eventual_loss(session: &Session, old: NodeId, is_reachable: bool) -> Option<String> {
-    // A cluster of the first release has no keyspaces to tell of.
     (!is_reachable).then(|| session.client.keyspaces().ok()?.catalog.loss_without(old))?
 }
 

@@ -3,34 +3,14 @@
 //! The nodes still check every write; this only predicts their decision.
 
 use std::sync::Arc;
-use std::thread;
-use std::time::{Duration, Instant};
 
 use kv_client::{ClientError, Key};
 use kv_router::CallError;
 use kv_transfer::record::quoted;
 use kv_types::access::{Access, Login, Right};
-use kv_types::level::Level;
-use kv_types::wire::Refusal;
 
 use crate::failure::Failure;
 use crate::session::Session;
-
-/// How long a new cluster may take to raise its level, and the pause between two checks.
-const LEVEL_WAIT: Duration = Duration::from_secs(5);
-const LEVEL_PAUSE: Duration = Duration::from_millis(100);
-
-/// Returns whether the cluster supports typed values. A new one answers requests shortly before it does.
-pub(crate) fn supports_data_types(session: &Session) -> Result<bool, Failure> {
-    let mut since: Option<Instant> = None;
-    while session.client.levels()?.level < Level::VALUES {
-        if since.get_or_insert_with(Instant::now).elapsed() >= LEVEL_WAIT {
-            return Ok(false);
-        }
-        thread::sleep(LEVEL_PAUSE);
-    }
-    Ok(true)
-}
 
 /// The permissions of the logged-in user.
 pub(crate) struct Permissions {
@@ -40,17 +20,11 @@ pub(crate) struct Permissions {
 
 impl Permissions {
     pub(crate) fn fetch(session: &Session) -> Result<Self, Failure> {
-        let unchecked = || Ok(Self { access: Access::first(true).into(), login: Login::ANONYMOUS });
         let view = match session.client.access() {
             // An eventual keyspace stays writable without the meta group, which has the permissions.
             Err(error) if error.is_retryable() && session.client.is_eventual() => {
-                return unchecked();
+                return Ok(Self { access: Access::first(true).into(), login: Login::ANONYMOUS });
             }
-            // Releases before 0.3.0 have no users.
-            Err(ClientError::Call {
-                call: CallError::Refused(Refusal::InvalidStep { .. }),
-                ..
-            }) => return unchecked(),
             view => view?,
         };
         let user = view.caller.and_then(|name| Some(view.access.named(&name)?.0));

@@ -19,7 +19,7 @@ pub(crate) fn print(
 ) -> Result<ExitCode, Failure> {
     let (snapshot, mut out) = (session.snapshot(args.at)?, BufWriter::new(out));
     let mut left = args.limit.unwrap_or(u64::MAX);
-    // Only a listing goes backwards, and only a scan is known to nodes of the first release.
+    // Only a listing goes backwards.
     let (mut scan, mut keys) =
         (snapshot.scan(args.range()), args.keys(&snapshot).with_strings(u32::MAX));
     // Only a listing shows that a key has siblings.

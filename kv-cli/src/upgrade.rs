@@ -1,4 +1,4 @@
-//! Raising the cluster to the stored forms of a later release.
+//! `kv cluster upgrade`: finalizing an upgrade.
 //!
 //! The user is told who runs what, and what keeps the cluster from being raised. The raise goes on
 //! by itself once it has begun, also if the user stops watching.
@@ -8,13 +8,11 @@ use std::io::Write;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use kv_client::ClientError;
-use kv_router::CallError;
 use kv_types::cluster::ClusterMap;
 use kv_types::gossip::Release;
 use kv_types::id::NodeId;
-use kv_types::level::Level;
-use kv_types::wire::{AdminRequest, Levels, MemberLevel, Refusal, VERSION_NEWEST};
+use kv_types::level::FormatLevel;
+use kv_types::wire::{AdminRequest, Levels, MemberLevel};
 use serde_json::{Value as Json, json};
 
 use crate::exit::ExitCode;
@@ -24,7 +22,7 @@ use crate::nodes;
 use crate::output::{print_table, say};
 use crate::session::Session;
 
-/// Time within which members answer that run and know levels.
+/// Time within which members answer that are running.
 const ANSWER_PATIENCE: Duration = Duration::from_secs(3);
 /// Interval at which the levels are asked for.
 const PAUSE: Duration = Duration::from_millis(200);
@@ -34,8 +32,7 @@ struct View {
     map: ClusterMap,
     /// The program of each member as other members have heard.
     heard: BTreeMap<NodeId, Release>,
-    /// None if the leader of the meta group is of a release that knows no levels.
-    levels: Option<Levels>,
+    levels: Levels,
 }
 
 impl View {
@@ -46,49 +43,35 @@ impl View {
         let heard = peers.filter(|peer| !peer.release.software.is_empty());
         let heard = heard.map(|peer| (peer.node, peer.release.clone())).collect();
         let begun = Instant::now();
-        let mut levels = ask_levels(session)?;
-        while levels.as_ref().is_some_and(|it| it.members.iter().any(|(_, level)| level.is_none()))
+        let mut levels = session.client.levels()?;
+        while levels.members.iter().any(|(_, level)| level.is_none())
             && begun.elapsed() < ANSWER_PATIENCE
         {
             thread::sleep(PAUSE);
-            levels = ask_levels(session)?;
+            levels = session.client.levels()?;
         }
         Ok(Self { map, heard, levels })
     }
 
     fn level_of(&self, node: NodeId) -> Option<&MemberLevel> {
-        let members = &self.levels.as_ref()?.members;
+        let members = &self.levels.members;
         members.iter().find(|(id, _)| *id == node).and_then(|(_, level)| level.as_ref())
     }
 
     /// The level to which the cluster is to be raised: the newest that any member knows. The leader of the meta group
     /// may be the last node that is too old, and this program may be newer than all nodes.
-    fn newest(&self) -> Level {
-        let Some(levels) = &self.levels else { return Level::NEWEST };
-        let known = levels.members.iter().filter_map(|(_, level)| level.as_ref());
-        known.map(|level| level.newest).fold(levels.newest, Level::max)
-    }
-
-    fn level(&self) -> Level {
-        self.levels.as_ref().map(|levels| levels.level).unwrap_or_default()
+    fn newest(&self) -> FormatLevel {
+        let known = self.levels.members.iter().filter_map(|(_, level)| level.as_ref());
+        known.map(|level| level.newest).fold(self.levels.newest, FormatLevel::max)
     }
 
     /// The program of a member, and what keeps it from the newest level.
     fn state_of(&self, node: NodeId) -> (String, Option<&'static str>) {
         let (known, heard) = (self.level_of(node), self.heard.get(&node));
-        // This program may be newer than all nodes, so a member is compared with the others.
-        let protocols = self.heard.values().map(|release| release.protocol);
-        let newest_protocol = protocols
-            .max()
-            .filter(|_| self.levels.is_some())
-            .unwrap_or_else(|| VERSION_NEWEST.into());
-        let obstacle = match (known, heard) {
-            (Some(level), _) if level.newest >= self.newest() => None,
-            (Some(_), _) => Some("too old"),
-            (None, Some(release)) if release.protocol < newest_protocol => Some("too old"),
-            // The leader of the meta group is too old to ask.
-            (None, Some(_)) if self.levels.is_none() => None,
-            (None, _) => Some("does not answer"),
+        let obstacle = match known {
+            Some(level) if level.newest >= self.newest() => None,
+            Some(_) => Some("too old"),
+            None => Some("does not answer"),
         };
         let software = known.map(|level| &level.software);
         let software = software.or_else(|| heard.map(|release| &release.software));
@@ -107,7 +90,7 @@ impl View {
         writeln!(
             out,
             "the cluster is at format {}; the latest is {}",
-            self.level(),
+            self.levels.level,
             self.newest()
         )?;
         Ok(())
@@ -124,22 +107,11 @@ impl View {
             })
         });
         json!({
-            "level": self.level().0,
+            "level": self.levels.level.0,
             "newest": self.newest().0,
             "done": is_done,
             "members": members.collect::<Vec<_>>(),
         })
-    }
-}
-
-/// The levels; none if the leader of the meta group is of a release that knows none.
-fn ask_levels(session: &Session) -> Result<Option<Levels>, Failure> {
-    match session.client.levels() {
-        Ok(levels) => Ok(Some(levels)),
-        Err(ClientError::Call {
-            call: CallError::Refused(Refusal::InvalidStep { .. }), ..
-        }) => Ok(None),
-        Err(error) => Err(error.into()),
     }
 }
 
@@ -151,7 +123,7 @@ pub(crate) fn run(
 ) -> Result<ExitCode, Failure> {
     let view = View::ask(session)?;
     let is_text = session.style.format == Format::Text;
-    let is_done = view.levels.is_some() && view.level() >= view.newest();
+    let is_done = view.levels.level >= view.newest();
     if is_text {
         view.print(out)?;
     }
@@ -184,28 +156,19 @@ pub(crate) fn run(
     session.client.admin(AdminRequest::Upgrade)?;
     let to = view.newest();
     let levels = loop {
-        let levels = ask_levels(session).map_err(unwatched)?;
-        let is_up = |levels: &Levels| {
-            let mut members = levels.members.iter();
-            levels.level >= to
-                && members.all(|(_, it)| it.as_ref().is_some_and(|it| it.behind_count == 0))
-        };
-        match levels {
-            Some(levels) if is_up(&levels) => break levels,
-            _ => thread::sleep(PAUSE),
+        let levels = session.client.levels().map_err(Failure::Unwatched)?;
+        let mut members = levels.members.iter();
+        if levels.level >= to
+            && members.all(|(_, it)| it.as_ref().is_some_and(|it| it.behind_count == 0))
+        {
+            break levels;
         }
+        thread::sleep(PAUSE);
     };
     if is_text {
         writeln!(out, "the cluster is at format {}", levels.level)?;
     } else {
-        writeln!(out, "{}", View { levels: Some(levels), ..view }.json(true))?;
+        writeln!(out, "{}", View { levels, ..view }.json(true))?;
     }
     Ok(ExitCode::Done)
-}
-
-fn unwatched(failure: Failure) -> Failure {
-    match failure {
-        Failure::Client(error) => Failure::Unwatched(error),
-        other => other,
-    }
 }

@@ -37,7 +37,7 @@ impl Client {
     /// Returns the cluster's format version, and the versions that its members support.
     ///
     /// # Errors
-    /// Fails if the cluster is unavailable, or runs release 0.1.0.
+    /// Fails if the cluster is unavailable.
     pub async fn levels(&self) -> Result<Levels, ClientError> {
         self.call(Call::Levels).await.map(answer::levels)
     }

@@ -24,10 +24,10 @@ use std::time::Duration;
 use kv_router::ClusterMismatch;
 use kv_types::codec;
 use kv_types::connection::{ATTEMPT_INTERVAL, extra_time};
-use kv_types::id::{Address, ClusterId, NodeId};
+use kv_types::id::{Address, ClusterId};
 use kv_types::wire::{
-    self, ClientReply, ClientRequest, Context, Frame, FrameReader, Hello, HelloReply, ReadBatcher,
-    Refusal, ReplyFrame, RequestFrame, RequestPacker, Welcome,
+    self, ClientReply, Context, Frame, FrameReader, Hello, HelloReply, ReadBatcher, Refusal,
+    ReplyFrame, RequestFrame, RequestPacker, Welcome,
 };
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::TcpStream;
@@ -103,8 +103,7 @@ pub(crate) struct Connection {
     unsent_bytes: Arc<AtomicUsize>,
 }
 
-/// A request on its way to the connection. Its frame depends on the version of the node, which
-/// only the handshake shows.
+/// A request on its way to the connection.
 #[derive(Debug)]
 struct Outgoing {
     request: RequestFrame,
@@ -195,7 +194,7 @@ impl Task {
     }
 
     async fn converse(&mut self, open: Open) -> Result<(), End> {
-        let (reader, frames, writer, Welcome { version, cluster, .. }) = open;
+        let (reader, frames, writer, Welcome { cluster, .. }) = open;
         // The event clears the last failure, which must stay visible while another cluster answers.
         if !self.pin.lock().is_foreign(cluster) {
             let _ =
@@ -204,7 +203,6 @@ impl Task {
         let unanswered = Unanswered::default();
         let requests = Requests {
             outgoing: &mut self.outgoing,
-            version,
             cluster,
             pin: &self.pin,
             from: &self.address,
@@ -266,28 +264,17 @@ async fn shake_hands(
     writer.write_all(&wire::encode(&Frame::Hello(hello))).await?;
     writer.flush().await?;
     let mut frames = FrameReader::new();
-    let mut welcome: Welcome = match next_frame(&mut reader, &mut frames).await? {
+    let welcome: Welcome = match next_frame(&mut reader, &mut frames).await? {
         Frame::HelloReply(HelloReply::Welcome(welcome)) => welcome,
         Frame::HelloReply(HelloReply::Refused(refusal)) => {
             return Err(ConnectionError::Refused(refusal));
         }
         _ => return Err(ConnectionError::Unexpected),
     };
-    // An earlier release has no users, and lets everybody in. The first request flushes the frame.
-    let logs_in: bool =
-        welcome.version >= wire::VERSION_LOGINS && !pin.lock().is_foreign(welcome.cluster);
+    // The first request flushes the frame.
+    let logs_in: bool = !pin.lock().is_foreign(welcome.cluster);
     if let Some(credentials) = credentials.filter(|_| logs_in) {
         writer.write_all(&wire::encode(&Frame::LogIn(credentials))).await?;
-    }
-    // `kv-node salvage` of the releases up to 0.3.0 serves data, but names its cluster only in the map.
-    if welcome.cluster.is_none() && welcome.node != NodeId::UNKNOWN {
-        let request = RequestFrame { correlation: 0, body: ClientRequest::Map };
-        writer.write_all(&wire::encode(&Frame::Request(request))).await?;
-        writer.flush().await?;
-        let response: Frame = next_frame(&mut reader, &mut frames).await?;
-        if let Frame::Reply(ReplyFrame { body: ClientReply::Map(view), .. }) = response {
-            welcome.cluster = Some(view.map.cluster);
-        }
     }
     Ok((reader, frames, writer, welcome))
 }
@@ -392,8 +379,6 @@ impl Unanswered {
 /// The requests of the driver for a node.
 struct Requests<'a> {
     outgoing: &'a mut mpsc::UnboundedReceiver<Outgoing>,
-    /// The version of the protocol that the node speaks.
-    version: u8,
     /// The cluster that the node stated in the handshake.
     cluster: Option<ClusterId>,
     pin: &'a SharedPin,
@@ -409,7 +394,7 @@ enum Packed {
 }
 
 impl Requests<'_> {
-    /// Packs a request in words that the node knows, or refuses it here if there are none.
+    /// Packs a request, or refuses it here if the node is not of its cluster.
     /// `is_idle` means that no other request waits for a response on this connection.
     async fn pack(
         &self,
@@ -420,26 +405,23 @@ impl Requests<'_> {
         let correlation = request.correlation;
         let verdict: Result<(), ClusterMismatch> =
             self.pin.lock().check(self.cluster, &request.body);
-        let packed: Result<(), Refusal> = match verdict {
-            Ok(()) => match unanswered.reads().batcher.push((request, context), self.version) {
-                Some((request, context)) => packer.push(request, context, bytes, self.version),
-                None => return Ok(Packed::Batched),
-            },
-            Err(mismatch @ ClusterMismatch::Foreign { .. }) if is_idle => {
-                return Err(End::Mismatch(mismatch));
-            }
-            // A node without a cluster would respond in the same way. The router tries another node.
-            Err(_) => Err(Refusal::NotReady),
+        let Err(mismatch) = verdict else {
+            let Some((request, context)) = unanswered.reads().batcher.push((request, context))
+            else {
+                return Ok(Packed::Batched);
+            };
+            packer.push(request, context, bytes);
+            return Ok(Packed::Alone);
         };
-        let Err(refusal) = packed else { return Ok(Packed::Alone) };
-        let reply = ReplyFrame { correlation, body: ClientReply::Refused(refusal) };
-        let _ = self.events.send(ConnectionEvent::Reply { from: self.from.clone(), reply }).await;
-        match verdict {
-            // Only a new handshake shows which cluster the node has joined since. A request to join must get its
-            // response first, because the node would reject a retry.
-            Err(mismatch) if is_idle => Err(End::Mismatch(mismatch)),
-            Ok(()) | Err(_) => Ok(Packed::Refused),
+        if is_idle && matches!(mismatch, ClusterMismatch::Foreign { .. }) {
+            return Err(End::Mismatch(mismatch));
         }
+        // A node without a cluster would respond in the same way. The router tries another node.
+        let reply = ReplyFrame { correlation, body: ClientReply::Refused(Refusal::NotReady) };
+        let _ = self.events.send(ConnectionEvent::Reply { from: self.from.clone(), reply }).await;
+        // Only a new handshake shows which cluster the node has joined since. A request to join must get its
+        // response first, because the node would reject a retry.
+        if is_idle { Err(End::Mismatch(mismatch)) } else { Ok(Packed::Refused) }
     }
 }
 
@@ -479,8 +461,8 @@ async fn write(
             for (request, context) in skipped.drain(..).chain(std::iter::from_fn(|| batcher.take()))
             {
                 let bytes: usize = codec::encoded_bytes(&request);
-                let pushed = packer.push(request, context, bytes, requests.version);
-                count += usize::from(pushed.is_ok());
+                packer.push(request, context, bytes);
+                count += 1;
             }
         }
         let mut frames = Vec::with_capacity(queued);
@@ -560,7 +542,8 @@ mod tests {
     use super::*;
     use kv_router::ClusterPin;
     use kv_types::cluster::{ClusterRecord, Member, MemberState};
-    use kv_types::id::Incarnation;
+    use kv_types::id::{Incarnation, NodeId};
+    use kv_types::wire::ClientRequest;
     use kv_types::wire::{HelloRefusal, LocalIdentity, MapView};
     use std::future::ready;
     use tokio::io::{BufWriter, DuplexStream, duplex, split};

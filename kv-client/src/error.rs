@@ -68,11 +68,6 @@ impl ClientError {
         Self::Call { call: error.into(), connections: Vec::new() }
     }
 
-    /// Returns whether the node that was asked is of a release that lacks the request.
-    pub(crate) fn is_unknown_request(&self) -> bool {
-        matches!(self, Self::Call { call: CallError::Refused(Refusal::InvalidStep { .. }), .. })
-    }
-
     /// Returns the reason if the request does not fit the data or the schema, such as a wrong type, a duplicate in a
     /// unique index or an expired lease. Returns `None` for all other errors, such as timeouts and aborts.
     pub fn kind(&self) -> Option<ErrorKind> {

@@ -215,11 +215,7 @@ impl Client {
     /// # Errors
     /// Fails if the cluster is unavailable or denies access.
     pub async fn schema(&self) -> Result<SchemaView, ClientError> {
-        match kv_index::schema(self).await {
-            // A node of an earlier release does not know the question, and then there are none.
-            Err(error) if error.is_unknown_request() => Ok(SchemaView::default()),
-            view => view,
-        }
+        kv_index::schema(self).await
     }
 
     /// Lists the indexes in this client's keyspace, oldest first.

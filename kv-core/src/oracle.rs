@@ -70,7 +70,6 @@ use crate::time::Instant;
 /// change of leaders moves the clock part further ahead by as much.
 const AHEAD_MIN: Duration = Duration::from_secs(1);
 /// The most timestamps that a node requests at once, so that they fit into the [revisions](revision) of a millisecond.
-/// Nodes of earlier releases request up to [`COUNT_MAX`].
 pub(crate) const REQUEST_MAX: u32 = 1_024;
 /// The bound is raised when the clock part is closer to it than this.
 const LOW: Duration = Duration::from_millis(500);

@@ -8,7 +8,7 @@ use kv_core::codec;
 use kv_core::etcd::{self, Applied, Failure, Op, Put, Retention, Step, Write};
 use kv_core::id::{KeyspaceId, LogId, RequestId, SessionId, Timestamp};
 use kv_core::keyspace::KeyspaceChange;
-use kv_core::level::Level;
+use kv_core::level::FormatLevel;
 use kv_core::machine::{Command, Machine, Newest, ReadView, StoredPage};
 use kv_core::op::{Key, KeyRange, PageLimit, WriteOp, WriteResult};
 use kv_core::storage::Outcome;
@@ -53,7 +53,7 @@ struct Shard {
 impl Shard {
     fn new(retention: Retention) -> Self {
         let mut shard = Self { now_ms: 10 * HOUR_MS, ..Self::default() };
-        shard.apply(|_| Command::Level(Level::NEWEST));
+        shard.apply(|_| Command::Level(FormatLevel::NEWEST));
         shard.change(KeyspaceChange::Create("etcd".into(), Vec::new()));
         shard.keyspace = shard.machine.summary().unwrap().catalog.named("etcd").unwrap().id;
         shard.run(Op::Activate { is_counted: true, first: 0, retention }).unwrap();
@@ -78,7 +78,7 @@ impl Shard {
     fn change(&mut self, change: KeyspaceChange) {
         // Only the meta group changes the catalog, and shards follow it.
         let mut meta = Self::default();
-        meta.apply(|_| Command::Level(Level::NEWEST));
+        meta.apply(|_| Command::Level(FormatLevel::NEWEST));
         meta.apply(|_| Command::Catalog(self.machine.summary().unwrap().catalog));
         let request: RequestId = self.next_request();
         meta.apply(|_| Command::ChangeKeyspace { request, change });

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use kv_core::id::{KeyspaceId, LogId, RequestId, SessionId, Timestamp};
 use kv_core::index::{Build, SchemaChange, Shape, Source};
 use kv_core::keyspace::{Catalog, HOLD_MS, Hold, KeyspaceChange};
-use kv_core::level::Level;
+use kv_core::level::FormatLevel;
 use kv_core::machine::{
     Command, Machine, Newest, ReadView, StoredPage, decode_value, encode_value, unknown_value,
 };
@@ -58,7 +58,7 @@ struct Shard {
 impl Shard {
     fn new() -> Self {
         let mut shard = Self::default();
-        shard.apply(Command::Level(Level::VALUES));
+        shard.apply(Command::Level(FormatLevel::NEWEST));
         shard
     }
 
@@ -331,8 +331,6 @@ fn a_hold_brings_nothing_back_and_ends_without_its_reader() {
 #[test]
 fn a_build_at_an_even_pace_tells_the_time_that_it_then_takes() {
     let (mut meta, mut shard) = (Shard::new(), Shard::new());
-    meta.apply(Command::Level(Level::INDEXES));
-    shard.apply(Command::Level(Level::INDEXES));
     for number in 0..600 {
         let (request, key) = (shard.next_request(), Key::new(format!("p/{number}")));
         let op = WriteOp::Put { key, value: Value::string("{}") };

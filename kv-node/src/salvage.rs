@@ -165,7 +165,7 @@ async fn serve(
     let Frame::Hello(hello) = connection.source.next_frame().await? else { return Ok(()) };
     let reply: HelloReply = shared.0.accept(&hello);
     connection.send(&Frame::HelloReply(reply.clone())).await?;
-    let HelloReply::Welcome(welcome) = reply else { return Ok(()) };
+    let HelloReply::Welcome(_) = reply else { return Ok(()) };
     let mut is_admitted: bool = token_digest.is_none();
     loop {
         let frame: Frame = connection.source.next_frame().await?;
@@ -181,10 +181,7 @@ async fn serve(
                 let text: &str = "set KV_TOKEN to the token that 'kv-node salvage' printed";
                 ClientReply::Refused(Refusal::last(Refusal::NO_LOGIN, text))
             };
-            let reply = ReplyFrame {
-                correlation: request.correlation,
-                body: body.for_version(welcome.version),
-            };
+            let reply = ReplyFrame { correlation: request.correlation, body };
             connection.send(&Frame::Reply(reply)).await?;
         }
     }

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use kv_client::Status;
 use kv_client::blocking::Client;
-use kv_core::level::Level;
+use kv_core::level::FormatLevel;
 use kv_tests::cluster::Cluster;
 use kv_tests::hosts::Hosts;
 use kv_tests::process::{Process, with_mount};
@@ -131,7 +131,7 @@ fn one_command_line_founds_joins_restarts_and_replaces() {
     cluster.kv("list push-back jobs mail --timeout 60").succeeds().prints("1\n");
     wait_for_members(&cluster, &[1, 2, 3, 4]);
     wait::until("the newest level", || {
-        cluster.client().levels().ok().filter(|it| it.level == Level::NEWEST)
+        cluster.client().levels().ok().filter(|it| it.level == FormatLevel::NEWEST)
     });
     cluster.client().put("key", "value").unwrap();
     for (at, members) in [(0, [2, 3, 4, 5]), (0, [2, 3, 4, 6]), (3, [2, 3, 6, 7])] {

@@ -58,8 +58,8 @@ pub(crate) fn doctor(session: &Session, out: &mut dyn Write) -> Result<ExitCode,
             writeln!(out, "{word:9} standby: the data is {age} old{advice}")?;
         }
         if standby_age.is_some() && sealed.is_empty() {
-            let text = "this standby accepts writes, which would make it differ from its source; run \
-                        'kv cluster upgrade', and follow with kv 0.5.0 or later";
+            let text = "this standby accepts writes, which would make it differ from its source; restart \
+                        'kv restore --follow' as an administrator";
             writeln!(out, "{:9} {text}", style("warning").yellow())?;
         }
         if let Some(text) = crate::status::describe_seals(&sealed) {

@@ -20,7 +20,6 @@ use super::compare::Digest;
 use super::journal::{Entry, Journal};
 use crate::failure::Failure;
 use crate::output::warn;
-use crate::preflight::supports_data_types;
 use crate::session::Session;
 
 /// The keys that are listed at a time, and the most of them, and their bytes, that are read at a time.
@@ -69,13 +68,11 @@ pub(super) struct Target<'a> {
 
 impl<'a> Target<'a> {
     pub(super) fn open(session: &'a Session) -> Result<Self, Failure> {
-        if session.client.is_eventual() || !supports_data_types(session)? {
-            let what = "Redis data requires a strict keyspace and a cluster at format version 1 \
-                        (level 1) or later"
-                .into();
+        if session.client.is_eventual() {
+            let what = "Redis data requires a strict keyspace".into();
             return Err(Failure::Mistyped {
                 what,
-                next: Some("See 'kv help cluster upgrade'.".into()),
+                next: Some("Choose one with --keyspace.".into()),
             });
         }
         let catalog: Catalog = session.client.keyspaces()?.catalog;

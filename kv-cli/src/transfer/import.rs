@@ -14,7 +14,6 @@ use kv_client::indexes::{Definition, Source as IndexSource};
 use kv_client::{Key, Setting};
 use kv_transfer::record::{Item, Record};
 use kv_transfer::{Existing, ImportOptions, Kinds, moment, rdb};
-use kv_types::level::FormatLevel;
 use kv_types::revision;
 use kv_types::values::Kind;
 use serde_json::json;
@@ -28,7 +27,7 @@ use crate::args::{FileFormat, ImportArgs};
 use crate::exit::ExitCode;
 use crate::failure::Failure;
 use crate::output::counted;
-use crate::preflight::{Permissions, supports_data_types};
+use crate::preflight::Permissions;
 use crate::session::Session;
 use crate::{input, probe, progress, temporary};
 
@@ -354,19 +353,11 @@ pub(crate) fn import(
         source.table = Some(TableImport::plan(session, args, name, &source.file, is_online)?);
     }
     source.options = options(session, args, is_online)?;
-    source.renews_etcd_keys = is_online
-        && session.keyspace_name() == revision::KEYSPACE
-        && session.client.levels()?.level >= FormatLevel::ETCD_HISTORY;
+    source.renews_etcd_keys = is_online && session.keyspace_name() == revision::KEYSPACE;
     let Survey { count, expired_count, is_typed, kinds, mut hasher } =
         source.survey(session, is_online)?;
     if count == 0 {
         session.remark(&format!("warning: {} has no records", input::name(&args.file)));
-    }
-    if is_online && is_typed && !supports_data_types(session)? {
-        return Err(mistake(
-            args,
-            "data types and TTLs require format version 1 (level 1); run 'kv cluster upgrade'",
-        ));
     }
     if is_online && is_typed {
         crate::time::warn_of_lag(session)?;

@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 
 use kv_client::{ClientError, Key, Timestamp};
 use kv_router::CallError;
-use kv_types::wire::Refusal;
 use kv_types::{lease, revision};
 
 use crate::failure::Failure;
@@ -40,13 +39,10 @@ impl LeasedKeys {
             Ok(versions) => Ok(Self { versions, skipped_count: 0 }),
             // A user who may read the keys may export them, even without access to the leases.
             Err(ClientError::Call { call: CallError::Refused(refusal), .. }) => {
-                // A release that does not know these requests has no leases either.
-                if !matches!(refusal, Refusal::InvalidStep { .. }) {
-                    warn(
-                        session,
-                        &format!("any leased keys are exported as permanent ones: {refusal}"),
-                    );
-                }
+                warn(
+                    session,
+                    &format!("any leased keys are exported as permanent ones: {refusal}"),
+                );
                 Ok(Self::default())
             }
             Err(error) => Err(error.into()),

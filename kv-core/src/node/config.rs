@@ -7,7 +7,7 @@ use core::time::Duration;
 use crate::cluster::SHARD_COUNT_MAX;
 use crate::gossip::{GossipConfig, GossipConfigError};
 use crate::id::{Address, NodeId};
-use crate::level::Level;
+use crate::level::FormatLevel;
 use crate::raft::{LeaseConfig, Limits, Timings};
 
 /// The configuration of a node. `cluster_name`, `peers`, `shard_count` and `replica_count` must be
@@ -51,12 +51,12 @@ pub struct NodeConfig {
     pub gossip: GossipConfig,
     /// The highest level that the node knows: that of the program, except in simulations of an
     /// earlier one.
-    pub newest: Level,
+    pub newest: FormatLevel,
     /// True to raise the cluster as soon as all members know a higher level, while this node leads
     /// the meta group.
     pub auto_upgrade: bool,
-    /// The level to which a cluster that this node forms is raised at once, as far as all founders know it.
-    pub first_level: Level,
+    /// The highest level for a cluster that this node forms. The cluster starts at the lowest of all its founders.
+    pub first_level: FormatLevel,
     /// The time from which a request goes into the log of slow ones. Default 100 ms.
     pub slow_after: Duration,
     /// True to record spans for the traces of callers. The driver must then drain them. Default false.
@@ -92,9 +92,9 @@ impl NodeConfig {
             retention: Duration::from_secs(600),
             time_step_max: Duration::from_secs(7 * 86_400),
             gossip: GossipConfig::default(),
-            newest: Level::NEWEST,
+            newest: FormatLevel::NEWEST,
             auto_upgrade: false,
-            first_level: Level::FIRST,
+            first_level: FormatLevel::NEWEST,
             slow_after: Duration::from_millis(100),
             traces: false,
             pending_bytes_max: 64 << 20,
@@ -208,6 +208,16 @@ pub enum ConfigError {
         node: NodeId,
         /// The cluster to which it belongs.
         cluster_name: String,
+    },
+    /// A new cluster was to start at a level at which this program does not run.
+    #[error(
+        "a new cluster cannot start at format version {}; remove --level, or set it to at least {}",
+        level.0,
+        FormatLevel::OLDEST.0
+    )]
+    OldLevel {
+        /// The level.
+        level: FormatLevel,
     },
     /// A setting of gossip is out of range.
     #[error("{0}")]

@@ -208,7 +208,7 @@ mod tests {
     use super::*;
     use crate::cluster::{ClusterRecord, Identity, Member, MemberState};
     use crate::id::{Address, ClusterId, Incarnation, NodeId};
-    use crate::level::Level;
+    use crate::level::FormatLevel;
     use crate::node::{NodeConfig, Start};
     use crate::storage::Recovered;
     use crate::time::Instant;
@@ -223,7 +223,7 @@ mod tests {
         let members = vec![Member { id, incarnation, address, state: MemberState::Active }];
         let cluster =
             Some(ClusterRecord { id: ClusterId(1), members, shard_count: 2, replica_count: 1 });
-        let (cluster_name, lock) = ("kv".into(), Level::FIRST);
+        let (cluster_name, lock) = ("kv".into(), FormatLevel::default());
         let identity = Identity {
             cluster_name,
             node: id,

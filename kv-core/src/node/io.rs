@@ -10,7 +10,7 @@ use crate::cluster::ClusterMap;
 use crate::cluster_time::TimeProblem;
 use crate::gossip::MemberState;
 use crate::id::{Address, LogId, LogIndex, NodeId, RequestHandle, ShardId, Term, Timestamp};
-use crate::level::Level;
+use crate::level::FormatLevel;
 use crate::observe::{Histogram, Host};
 use crate::raft::{Contradiction, Role};
 use crate::runs::Runs;
@@ -198,7 +198,7 @@ pub enum Event {
     /// The cluster has another level.
     LevelRaised {
         /// The level.
-        level: Level,
+        level: FormatLevel,
     },
     /// The node has given up its replica of the shard.
     ReplicaRemoved {

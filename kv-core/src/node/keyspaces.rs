@@ -21,7 +21,6 @@ use super::shared::waiting::Hold;
 use super::{Event, Output};
 use crate::id::{NodeId, RequestHandle, RequestId, ShardId};
 use crate::keyspace::{Catalog, Keyspace, KeyspaceChange, Keyspaces, Setting, Usage};
-use crate::level::Level;
 use crate::machine::Command;
 use crate::tables::SortedMap;
 use crate::time::Instant;
@@ -201,15 +200,9 @@ pub(super) fn change_keyspace(
     change.check_allowed()?;
     core.check_session(request.session)?;
     check_copyable(core, &change)?;
-    // A new leader may not have applied the raise yet.
-    let is_raised = core.replicas.get(&ShardId::META).is_some_and(|meta| {
-        meta.level >= Level::UNDROP
-            || (core.identity.lock >= Level::UNDROP && !meta.knows_its_past())
-    });
-    if let (KeyspaceChange::Drop(name), true) = (&change, is_raised) {
-        change = KeyspaceChange::Retire(name.clone());
-    } else if let (KeyspaceChange::Purge(name), false) = (&change, is_raised) {
-        change = KeyspaceChange::Drop(name.clone());
+    // In the log, `Drop` means an immediate purge, which a request for a drop does not.
+    if let KeyspaceChange::Drop(name) = change {
+        change = KeyspaceChange::Retire(name);
     }
     core.propose(ShardId::META, handle.into(), &Command::ChangeKeyspace { request, change })
 }

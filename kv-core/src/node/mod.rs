@@ -50,10 +50,12 @@ use core::mem;
 
 use crate::access::{Access, Act, Caller};
 use crate::cluster::{ClusterMap, Identity};
+use crate::level::FormatLevel;
 use crate::observe::Stage;
 use crate::runs::Runs;
 use crate::storage::Recovered;
 use crate::time::Instant;
+use crate::wire::ClientRequest;
 use blocking::Blocking;
 use contact::{confirm, silence};
 use deadlocks::Deadlocks;
@@ -141,9 +143,11 @@ impl Node {
             moves: Moves::default(),
             forwards: Forwards::default(),
             copies: Copies::default(),
-            upgrade: Upgrade::new(&recovered),
+            upgrade: Upgrade::new(recovered.identity.lock),
             core: Core::new(config, recovered.identity, start),
         };
+        node.core.level =
+            recovered.groups.values().map(|group| group.level).fold(node.core.level, Ord::max);
         let is_set_aside =
             node.core.identity.repair.as_ref().is_some_and(|repair| repair.is_set_aside);
         let is_removed =
@@ -188,6 +192,7 @@ impl Node {
         match arrival {
             Arrival::Input(input) => self.on_input(input),
             Arrival::Request { handle, body, context, waited } => {
+                let body: ClientRequest = body.normalized();
                 if self.core.admit((handle, &body), &context, waited) {
                     self.on_request((handle, context.caller.unwrap_or(Caller::ANONYMOUS)), body);
                 }
@@ -211,7 +216,9 @@ impl Node {
 
     fn on_input(&mut self, input: Input) {
         match input {
-            Input::Request { handle, body } => self.on_request((handle, Caller::ANONYMOUS), body),
+            Input::Request { handle, body } => {
+                self.on_request((handle, Caller::ANONYMOUS), body.normalized())
+            }
             input if matches!(self.core.phase, Phase::Suspect(_)) => {
                 self.on_input_while_suspect(input)
             }
@@ -241,6 +248,7 @@ impl Node {
     fn complete(&mut self, output: &mut Output) -> bool {
         if let Output::Reply { handle, body } = output {
             self.rights.on_reply(*handle, body);
+            body.add_access_extras();
         }
         let Output::Send(frame) = output else { return true };
         if !self.copies.keeps_out() {
@@ -358,6 +366,10 @@ fn check_identity(config: &NodeConfig, identity: &Identity) -> Result<(), Config
             node: identity.node,
             cluster_name: identity.cluster_name.clone(),
         });
+    }
+    // The option stays in the configuration of a member, for which it no longer matters.
+    if identity.cluster.is_none() && config.first_level < FormatLevel::OLDEST {
+        errors.push(ConfigError::OldLevel { level: config.first_level });
     }
     if errors.is_empty() { Ok(()) } else { Err(ConfigErrors(errors)) }
 }

@@ -306,9 +306,13 @@ impl Group {
         self.pinned = None;
         self.lag = Lag::default();
         self.deadline = now + self.config.timings.election_min;
-        // Entries of earlier terms are committed only together with one of this term.
-        let noop = self.append_as_leader(now, Command::Noop.encode().into());
-        assert_eq!(noop.index, next, "a term starts with its no-op");
+        // Entries of earlier terms are committed only together with one of this term. The paper uses a no-op. This
+        // entry is one too, unless the group is new or has data of an old release, whose level it then raises.
+        let mut command = Command::Level(self.config.level);
+        planted!(TermKeepsOldLevel, command = Command::Noop);
+        planted!(TermRaisesTooFar, command = Command::Level(crate::level::FormatLevel::NEWEST));
+        let first = self.append_as_leader(now, command.encode().into());
+        assert_eq!(first.index, next, "a term starts with that entry");
         mark!(Elected);
     }
 

@@ -101,6 +101,7 @@ use kv_types::group::quorum;
 use smallvec::SmallVec;
 
 use crate::id::{AppendId, LogId, LogIndex, NodeId, ShardId, Term};
+use crate::level::FormatLevel;
 use crate::rng::Rng;
 use crate::storage::{Entry, GroupWrite, HardState, RecoveredGroup};
 use crate::tables::InlineMap;
@@ -136,6 +137,8 @@ pub struct GroupConfig {
     /// The present life of the node's store. A replica that was last whole in an earlier life is
     /// suspect.
     pub life: u64,
+    /// The level of the cluster when the replica was created. The first entry of each of its terms names it.
+    pub level: FormatLevel,
 }
 
 /// Limits on the memory of a group.

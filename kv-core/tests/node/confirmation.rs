@@ -20,13 +20,6 @@ fn begin_deferring(cluster: &mut Cluster) -> TxnHandle {
     cluster.router.begin_with(cluster.now, options)
 }
 
-/// A cluster whose format version has fetches.
-fn upgraded() -> Cluster {
-    let mut cluster = Cluster::formed(3);
-    super::upgrade::upgrade(&mut cluster);
-    cluster
-}
-
 fn too_long_get() -> TxnOp {
     TxnOp::Get { key: Key::new(vec![0; KEY_BYTES_MAX + 1]) }
 }
@@ -100,7 +93,7 @@ fn an_end_without_writes_logs_nothing_and_releases_the_locks() {
 #[test]
 fn a_prefetch_takes_one_request_per_shard_and_its_gets_none() {
     let (mut cluster, keys) =
-        (upgraded(), Vec::from_iter((0..20).map(|at| Key::new(format!("k{at}")))));
+        (Cluster::formed(3), Vec::from_iter((0..20).map(|at| Key::new(format!("k{at}")))));
     keys.iter().skip(1).for_each(|key| _ = cluster.call(write(key, "old")).unwrap());
     let expected: Vec<_> =
         keys.iter().map(|key| cluster.call(Call::Get { key: key.clone() })).collect();
@@ -123,7 +116,7 @@ fn a_prefetch_takes_one_request_per_shard_and_its_gets_none() {
 
 #[test]
 fn a_prefetch_is_confirmed_unless_its_transaction_defers_that() {
-    let (mut cluster, keys) = (upgraded(), keys());
+    let (mut cluster, keys) = (Cluster::formed(3), keys());
     keys.iter().for_each(|key| _ = cluster.call(write(key, "old")).unwrap());
     cluster.loses = Box::new(|_, message| matches!(message, PeerMessage::Confirmed(_)));
     let txn = cluster.begin(1);
@@ -138,7 +131,7 @@ fn a_prefetch_is_confirmed_unless_its_transaction_defers_that() {
 /// It has locked its other keys out of order, so it must not come to wait for a transaction that may want those.
 #[test]
 fn nobody_overtakes_a_prefetch_that_waits_for_a_commit() {
-    let (mut cluster, keys) = (upgraded(), keys());
+    let (mut cluster, keys) = (Cluster::formed(3), keys());
     cluster.run(Duration::from_secs(5));
     let ending = cluster.begin(1);
     cluster.lock(ending, &keys[0]).unwrap();

@@ -12,8 +12,8 @@ use kv_core::storage::StorageReply;
 use kv_core::values::{Expiry, KeyOp, Lifetime, Only, Op, Output, StringOp, When};
 use kv_core::wire::{AdminRequest, ClientReply, ClientRequest, PeerMessage, Refusal};
 
+use super::membership::join;
 use super::support::{Cluster, address};
-use super::upgrade::{add_member, upgrade};
 
 const WHILE: Duration = Duration::from_secs(6);
 
@@ -30,7 +30,6 @@ fn homes_of(cluster: &Cluster, node: NodeId, key: &Key) -> Vec<NodeId> {
 
 fn start_with(settings: &[Setting]) -> (Cluster, Key) {
     let mut cluster = Cluster::formed(3);
-    upgrade(&mut cluster);
     assert!(
         cluster
             .call(Call::ChangeKeyspace(KeyspaceChange::Create("e".into(), settings.into())))
@@ -207,7 +206,7 @@ fn a_node_that_joins_during_an_outage_cannot_tell_that_a_key_is_missing() {
     run(&mut cluster, &key, (former, 1), StringOp::Add(1)).unwrap();
     cluster.stop(former);
     cluster.run(WHILE);
-    let new = add_member(&mut cluster, 4);
+    let new = join(&mut cluster, 4);
     for _ in 0..2 {
         cluster.run(WHILE);
         for node in (1..=4).map(NodeId).filter(|node| *node != former) {
@@ -231,7 +230,7 @@ fn a_node_that_joins_during_an_outage_cannot_tell_that_a_key_is_missing() {
 #[test]
 fn giving_up_one_of_two_dead_replicas_leaves_the_key_unavailable() {
     let (mut cluster, key) = start_with(&[Setting::Replicas(Some(2))]);
-    [4, 5].into_iter().for_each(|number| _ = add_member(&mut cluster, number));
+    [4, 5].into_iter().for_each(|number| _ = join(&mut cluster, number));
     cluster.run(5 * WHILE);
     // The first three nodes keep a majority of most groups.
     let mut keys = (0..100).map(|number| Key { bytes: number.to_string().into(), ..key });
@@ -253,7 +252,7 @@ fn giving_up_one_of_two_dead_replicas_leaves_the_key_unavailable() {
     let live = (1..=5).map(NodeId).filter(|node| ![kept, removed].contains(node));
     restart(&mut cluster, live);
     is_unavailable(&mut cluster, &key, new);
-    let joined = add_member(&mut cluster, 6);
+    let joined = join(&mut cluster, 6);
     cluster.run(WHILE);
     is_unavailable(&mut cluster, &key, joined);
 
@@ -282,7 +281,7 @@ fn restart(cluster: &mut Cluster, nodes: impl IntoIterator<Item = NodeId> + Clon
 #[test]
 fn the_third_replica_serves_after_one_of_two_dead_nodes_is_given_up() {
     let (mut cluster, key) = start_with(&[Setting::Replicas(Some(3))]);
-    let dead = [4, 5].map(|number| add_member(&mut cluster, number));
+    let dead = [4, 5].map(|number| join(&mut cluster, number));
     cluster.run(5 * WHILE);
     dead.into_iter().for_each(|node| cluster.stop(node));
     cluster.run(WHILE);
@@ -300,7 +299,7 @@ fn the_third_replica_serves_after_one_of_two_dead_nodes_is_given_up() {
 #[test]
 fn a_former_ring_does_not_count_for_a_keyspace_that_never_had_it() {
     let (mut cluster, _) = start_with(&[Setting::Replicas(Some(3))]);
-    let new = add_member(&mut cluster, 4);
+    let new = join(&mut cluster, 4);
     cluster.run(5 * WHILE);
     let replicas = |count: u64| vec![Setting::Replicas(Some(count))];
     cluster.call(Call::ChangeKeyspace(KeyspaceChange::Create("late".into(), replicas(1)))).unwrap();

@@ -10,7 +10,6 @@ use kv_core::txn::{Age, TxnId};
 use kv_core::wire::{AdminRequest, ClientRequest, Load, TxnRequest};
 
 use super::support::{Cluster, SHARD, key_of_shard};
-use super::upgrade::upgrade;
 
 const NODES: [NodeId; 3] = [NodeId(1), NodeId(2), NodeId(3)];
 
@@ -24,9 +23,6 @@ fn gathered() -> (Cluster, NodeId, Vec<NodeId>) {
     cluster.leader_pause = NodeConfig::new(NODES[0], "", Vec::new()).leader_pause;
     NODES.into_iter().for_each(|node| cluster.start(node));
     cluster.run(Duration::from_secs(25));
-    assert_eq!(leaders(&cluster).len(), 3, "earlier releases want them spread");
-    upgrade(&mut cluster);
-    cluster.run(Duration::from_secs(10));
     let center: NodeId = cluster.leader(ShardId::META).unwrap();
     assert_eq!(leaders(&cluster), [center].into());
     (cluster, center, NODES.into_iter().filter(|node| *node != center).collect())

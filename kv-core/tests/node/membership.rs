@@ -24,16 +24,18 @@ pub(crate) fn admin(cluster: &mut Cluster, request: AdminRequest) -> Result<Admi
 /// Makes a node a member and starts it.
 pub(crate) fn join(cluster: &mut Cluster, number: u64) -> NodeId {
     let incarnation = Incarnation(500 + number);
-    let request = AdminRequest::AddNode { incarnation, address: address(NodeId(number)) };
-    let first = admin(cluster, request.clone()).expect("nodes can join");
-    let AdminReply::NodeAdded { id, cluster: record, map } =
-        admin(cluster, request).expect("joining can be repeated")
-    else {
-        panic!("a node is added");
+    let address = address(NodeId(number));
+    let call =
+        Call::AddMember { incarnation, address, newest: kv_core::level::FormatLevel::NEWEST };
+    let Ok(Answer::MemberAdded(first)) = cluster.call(call.clone()) else {
+        panic!("nodes can join")
     };
-    assert!(matches!(first, AdminReply::NodeAdded { id: before, .. } if before == id));
-    cluster.add_process(id, incarnation, record, map);
-    id
+    let Ok(Answer::MemberAdded(added)) = cluster.call(call) else {
+        panic!("joining can be repeated")
+    };
+    assert_eq!(first.id, added.id);
+    cluster.add_process(added.id, incarnation, added.cluster, added.map);
+    added.id
 }
 
 fn replicas(cluster: &Cluster, id: NodeId) -> Vec<ShardId> {

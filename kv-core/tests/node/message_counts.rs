@@ -98,8 +98,8 @@ fn cost_of(cluster: &mut Cluster, call: Call) -> (Vec<&'static str>, [String; 2]
     cluster.run(Duration::from_secs(1));
     let requests = cluster.requested[requested..].iter().map(|request| match request {
         ClientRequest::Write { .. } => "write",
-        ClientRequest::Txn { step: TxnRequest::Prepare { .. }, .. } => "prepare",
-        ClientRequest::Txn { step: TxnRequest::Commit { .. }, .. } => "commit",
+        ClientRequest::TxnWith(it) if matches!(it.step, TxnRequest::Prepare { .. }) => "prepare",
+        ClientRequest::TxnWith(it) if matches!(it.step, TxnRequest::Commit { .. }) => "commit",
         other => panic!("it costs a {other:?}"),
     });
     let (before, after) = cluster.sent[sent..].split_at(answered_at - sent);

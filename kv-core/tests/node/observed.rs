@@ -13,7 +13,6 @@ use kv_core::observe::{Overview, Report, Sighting, Sightings};
 use kv_core::wire::{self, ClientRequest, Frame, ReplyFrame};
 
 use super::support::{Cluster, SHARD, UNIX_TIME, write_of_shard, written};
-use super::upgrade::upgrade;
 
 /// The findings from reports that went over the wire, within 100 ms, and were changed on the way.
 fn findings(
@@ -92,9 +91,8 @@ fn a_lagging_node_with_a_full_disk_is_named_when_the_quorum_needs_it() {
 fn transaction_that_holds_up_a_feed_is_named_with_its_shards() {
     for feed in [None, Some(Feed::default())] {
         let mut cluster = Cluster::formed(3);
-        upgrade(&mut cluster);
         let change = KeyspaceChange::Schema(SchemaChange::Feed(KeyspaceId::DEFAULT, feed));
-        cluster.call(Call::ChangeKeyspace(change)).expect("the level has feeds");
+        cluster.call(Call::ChangeKeyspace(change)).expect("the feed is valid");
         cluster.run(Duration::from_secs(5));
         let mut cluster: Cluster = super::levels::in_doubt_in(cluster).0;
         cluster.run(Duration::from_secs(7));

@@ -11,7 +11,7 @@ use kv_core::id::{
     Address, ClusterId, Epoch, Incarnation, LogId, LogIndex, NodeId, RequestHandle, RequestId,
     SessionId, ShardId, Term, Timestamp,
 };
-use kv_core::level::Level;
+use kv_core::level::FormatLevel;
 use kv_core::machine::Transactions;
 use kv_core::node::{Event, Input, LeaseConfig, Node, NodeConfig, Output, Start, TimerReason};
 use kv_core::op::{Key, Value, WriteOp};
@@ -109,12 +109,6 @@ pub(crate) struct Cluster {
     pub(crate) ahead: BTreeMap<NodeId, Duration>,
 }
 
-/// A request as tests look at it: a step of a transaction has one form, however long that has run.
-fn without_hints(request: &ClientRequest) -> ClientRequest {
-    let ClientRequest::TxnWith(step) = request.clone() else { return request.clone() };
-    wire::TxnStep { elapsed_micros: 0, defers_confirmation: false, ..*step }.into()
-}
-
 pub(crate) fn address(id: NodeId) -> Address {
     Address(id.to_string())
 }
@@ -171,7 +165,7 @@ impl Cluster {
                 map: None,
                 life: 0,
                 repair: None,
-                lock: Level::FIRST,
+                lock: FormatLevel::default(),
             };
             let store = Store::new(identity);
             let process = Process {
@@ -253,7 +247,7 @@ impl Cluster {
     ) {
         let (cluster, map) = (Some(cluster), Some(map));
         let cluster_name = "test".into();
-        let (life, repair, lock) = (0, None, Level::FIRST);
+        let (life, repair, lock) = (0, None, FormatLevel::NEWEST);
         let identity =
             Identity { cluster_name, node: id, incarnation, cluster, map, life, repair, lock };
         let store = Store::new(identity);
@@ -545,7 +539,7 @@ impl Cluster {
         if self.hidden.contains(&id) {
             return;
         }
-        let body = without_hints(&request.body);
+        let body = request.body.clone();
         let asks = |cluster: &mut Self| cluster.take_request(id, to, request);
         self.with_crash(&Moment::Request(&body), asks);
     }
@@ -554,7 +548,7 @@ impl Cluster {
         if self.processes[&id].node.is_none() {
             return self.router.handle(self.now, RouterInput::Unreachable { to: to.clone() });
         }
-        self.requested.push(without_hints(&request.body));
+        self.requested.push(request.body.clone());
         self.last_handle += 1;
         let handle = RequestHandle(self.last_handle);
         self.requests.insert(handle, (to.clone(), request.correlation));

@@ -108,10 +108,10 @@ fn is_forget(command: &Command) -> bool {
 }
 
 fn asks(moment: &Moment<'_>, shard: ShardId, is_step: fn(&TxnRequest) -> bool) -> bool {
-    let Moment::Request(ClientRequest::Txn { shard: of, step, .. }) = moment else {
+    let Moment::Request(ClientRequest::TxnWith(with)) = moment else {
         return false;
     };
-    *of == shard && is_step(step)
+    with.shard == shard && is_step(&with.step)
 }
 
 fn answers(moment: &Moment<'_>, from: NodeId, is_answer: fn(&TxnReply) -> bool) -> bool {

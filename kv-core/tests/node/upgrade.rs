@@ -5,13 +5,13 @@ use std::time::Duration;
 
 use kv_core::client::{Answer, Call, CallError};
 use kv_core::id::{Incarnation, NodeId, ShardId};
-use kv_core::level::Level;
-use kv_core::node::{Event, NodeConfig};
+use kv_core::level::FormatLevel;
+use kv_core::node::{ConfigError, Event, Node, NodeConfig, Start};
 use kv_core::op::{Value, WriteOp};
 use kv_core::wire::{AdminReply, AdminRequest, ClientRequest, Context, Levels, Priority, Refusal};
 
 use super::cluster::put;
-use super::membership::admin;
+use super::membership::{admin, join};
 use super::places::{moved, stored_config};
 use super::support::{Cluster, address, write_of_shard, written};
 
@@ -33,15 +33,32 @@ fn refusal(cluster: &mut Cluster, request: AdminRequest) -> (u16, String) {
     }
 }
 
+/// A cluster of three nodes, each of which was first started with its default configuration and this change.
+fn formed_with(change: impl Fn(NodeConfig) -> NodeConfig) -> Cluster {
+    let mut cluster = Cluster::new(3);
+    for id in NODES {
+        cluster.stop(id);
+        let config = change(cluster.config(id));
+        cluster.start_with(id, config);
+    }
+    cluster.run(Duration::from_secs(5));
+    cluster
+}
+
+/// A cluster whose upgrade has not been finalized.
+fn unfinalized() -> Cluster {
+    formed_with(|config| NodeConfig { first_level: FormatLevel::OLDEST, ..config })
+}
+
 /// Raises the cluster and waits until that is done everywhere.
-pub(crate) fn upgrade(cluster: &mut Cluster) {
+fn upgrade(cluster: &mut Cluster) {
     levels(cluster);
     cluster.run(Duration::from_secs(1));
     assert_eq!(admin(cluster, AdminRequest::Upgrade), Ok(AdminReply::Done));
     cluster.run(Duration::from_secs(4));
 }
 
-fn restart(cluster: &mut Cluster, id: NodeId, newest: Level) {
+fn restart(cluster: &mut Cluster, id: NodeId, newest: FormatLevel) {
     cluster.stop(id);
     let config = NodeConfig { newest, ..cluster.config(id) };
     cluster.start_with(id, config);
@@ -49,74 +66,92 @@ fn restart(cluster: &mut Cluster, id: NodeId, newest: Level) {
 }
 
 #[test]
+fn new_cluster_starts_at_the_highest_level_that_all_founders_know() {
+    // The first node forms the cluster, and the others only answer it.
+    for old in [None, Some(NODES[0]), Some(NODES[2])] {
+        let newest = |id| if Some(id) == old { FormatLevel::OLDEST } else { FormatLevel::NEWEST };
+        let mut cluster = formed_with(|config| NodeConfig { newest: newest(config.id), ..config });
+        let expected = NODES.map(newest).into_iter().min().unwrap();
+        assert_eq!(levels(&mut cluster).level, expected, "{old:?}");
+        for id in NODES {
+            assert_eq!(cluster.stored_identity(id).lock, expected, "{old:?}");
+        }
+    }
+}
+
+#[test]
+fn unsupported_first_level_is_rejected_only_when_a_cluster_forms() {
+    let start = |cluster: &Cluster| {
+        let config = NodeConfig { first_level: FormatLevel(3), ..cluster.config(NODES[0]) };
+        let identity = cluster.stored_identity(NODES[0]);
+        let recovered = super::store::Store::new(identity).open();
+        let start = Start { seed: 1, now: cluster.now, unix_time: Duration::ZERO };
+        Node::new(config, recovered, start).map(drop)
+    };
+    let errors = start(&Cluster::new(3)).unwrap_err();
+    assert_eq!(errors.0, [ConfigError::OldLevel { level: FormatLevel(3) }]);
+    assert_eq!(start(&Cluster::formed(3)), Ok(()));
+}
+
+#[test]
 fn all_members_lock_their_data_before_anything_new_is_written() {
-    let mut cluster = Cluster::formed(3);
+    let mut cluster = unfinalized();
     assert!(cluster.call(put("a", "1")).is_ok());
     let before = levels(&mut cluster);
-    assert_eq!((before.level, before.newest, before.is_rising), (Level(0), Level::NEWEST, false));
+    assert_eq!(
+        (before.level, before.newest, before.is_rising),
+        (FormatLevel::OLDEST, FormatLevel::NEWEST, false)
+    );
     cluster.run(Duration::from_secs(1));
     let known = levels(&mut cluster).members;
     assert_eq!(known.iter().map(|(node, _)| *node).collect::<Vec<_>>(), NODES);
-    assert!(known.iter().all(|(_, it)| it.as_ref().is_some_and(|it| it.lock == Level(0))));
+    assert!(
+        known.iter().all(|(_, it)| it.as_ref().is_some_and(|it| it.lock == FormatLevel::OLDEST))
+    );
 
     upgrade(&mut cluster);
     let after = levels(&mut cluster);
-    assert_eq!((after.level, after.is_rising), (Level::NEWEST, false));
+    assert_eq!((after.level, after.is_rising), (FormatLevel::NEWEST, false));
     let behind = after.members.iter().filter_map(|(_, it)| it.as_ref()).map(|it| it.behind_count);
     assert_eq!(behind.sum::<u32>(), 0, "{after:?}");
     for id in NODES {
-        assert_eq!(cluster.stored_identity(id).lock, Level::NEWEST);
-        assert!(cluster.events(id).contains(&Event::LevelRaised { level: Level::NEWEST }));
+        assert_eq!(cluster.stored_identity(id).lock, FormatLevel::NEWEST);
+        assert!(cluster.events(id).contains(&Event::LevelRaised { level: FormatLevel::NEWEST }));
     }
     assert!(cluster.call(put("a", "2")).is_ok());
     // Another request has nothing to do, and a restart forgets nothing.
     assert_eq!(admin(&mut cluster, AdminRequest::Upgrade), Ok(AdminReply::Done));
-    restart(&mut cluster, NodeId(2), Level::NEWEST);
-    assert_eq!(levels(&mut cluster).level, Level::NEWEST);
+    restart(&mut cluster, NodeId(2), FormatLevel::NEWEST);
+    assert_eq!(levels(&mut cluster).level, FormatLevel::NEWEST);
 }
 
 #[test]
 fn member_of_an_earlier_release_holds_the_raise_up() {
-    let mut cluster = Cluster::formed(3);
+    let mut cluster = unfinalized();
     let last = cluster.leader(ShardId::META).expect("the meta group has a leader");
     let old = NODES.into_iter().find(|id| *id != last).expect("there are others");
-    restart(&mut cluster, old, Level::FIRST);
+    restart(&mut cluster, old, FormatLevel::OLDEST);
     levels(&mut cluster);
     cluster.run(Duration::from_secs(1));
     let (code, text) = refusal(&mut cluster, AdminRequest::Upgrade);
     assert_eq!(code, Refusal::UNKNOWN_LEVEL);
-    assert!(text.contains(&old.to_string()) && text.contains(&Level::NEWEST.to_string()), "{text}");
+    assert!(
+        text.contains(&old.to_string()) && text.contains(&FormatLevel::NEWEST.to_string()),
+        "{text}"
+    );
     cluster.run(Duration::from_secs(3));
-    assert!(NODES.iter().all(|id| cluster.stored_identity(*id).lock == Level(0)), "it can go back");
-    restart(&mut cluster, old, Level::NEWEST);
+    assert!(
+        NODES.iter().all(|id| cluster.stored_identity(*id).lock == FormatLevel::OLDEST),
+        "it can go back"
+    );
+    restart(&mut cluster, old, FormatLevel::NEWEST);
     upgrade(&mut cluster);
-    assert_eq!(levels(&mut cluster).level, Level::NEWEST);
-}
-
-#[test]
-fn shard_is_raised_twice_within_one_term() {
-    let mut cluster = Cluster::formed(3);
-    let first: NodeId = cluster.leader(ShardId::META).expect("the meta group has a leader");
-    restart(&mut cluster, first, Level::VALUES);
-    let leader: NodeId = cluster.leader(ShardId::META).expect("nothing is broken");
-    let request = AdminRequest::TransferLeader { shard: ShardId::META, to: first };
-    cluster.ask(leader, ClientRequest::Admin(request));
-    cluster.run(Duration::from_secs(1));
-    upgrade(&mut cluster);
-    assert_eq!(levels(&mut cluster).level, Level::VALUES);
-    // The other two lead their shards all the while.
-    restart(&mut cluster, first, Level::NEWEST);
-    upgrade(&mut cluster);
-    levels(&mut cluster);
-    cluster.run(Duration::from_secs(1));
-    let after: Levels = levels(&mut cluster);
-    let behind = after.members.iter().filter_map(|(_, it)| it.as_ref()).map(|it| it.behind_count);
-    assert_eq!((after.level, behind.sum::<u32>()), (Level::NEWEST, 0), "{after:?}");
+    assert_eq!(levels(&mut cluster).level, FormatLevel::NEWEST);
 }
 
 #[test]
 fn raise_goes_on_under_another_leader() {
-    let mut cluster = Cluster::formed(3);
+    let mut cluster = unfinalized();
     levels(&mut cluster);
     cluster.run(Duration::from_secs(1));
     assert_eq!(admin(&mut cluster, AdminRequest::Upgrade), Ok(AdminReply::Done));
@@ -127,30 +162,33 @@ fn raise_goes_on_under_another_leader() {
     cluster.start(leader);
     cluster.run(Duration::from_secs(5));
     // Any node whose data are locked goes on when it leads.
-    let begun = NODES.iter().any(|id| cluster.stored_identity(*id).lock == Level::NEWEST);
+    let begun = NODES.iter().any(|id| cluster.stored_identity(*id).lock == FormatLevel::NEWEST);
     assert!(begun, "the leader's own lock was durable before it answered");
     for _ in 0..10 {
-        if levels(&mut cluster).level == Level::NEWEST {
+        if levels(&mut cluster).level == FormatLevel::NEWEST {
             return;
         }
         let leader = cluster.leader(ShardId::META).expect("nothing is broken");
-        restart(&mut cluster, leader, Level::NEWEST);
+        restart(&mut cluster, leader, FormatLevel::NEWEST);
     }
     panic!("nobody went on");
 }
 
 #[test]
 fn node_of_an_earlier_release_cannot_join_after_the_raise() {
-    let mut cluster = Cluster::formed(3);
+    let mut cluster = unfinalized();
     upgrade(&mut cluster);
     let (incarnation, address) = (Incarnation(900), address(NodeId(4)));
-    let request = AdminRequest::AddNode { incarnation, address: address.clone() };
-    let (code, text) = refusal(&mut cluster, request);
+    let old =
+        Call::AddMember { incarnation, address: address.clone(), newest: FormatLevel::OLDEST };
+    let Err(CallError::Refused(Refusal::Other { code, text, .. })) = cluster.call(old) else {
+        panic!("it must be rejected")
+    };
     assert_eq!(code, Refusal::UNKNOWN_LEVEL);
     assert!(text.contains("release"), "{text}");
-    let call = Call::AddMember { incarnation, address, newest: Level::NEWEST };
+    let call = Call::AddMember { incarnation, address, newest: FormatLevel::NEWEST };
     let Ok(Answer::MemberAdded(added)) = cluster.call(call) else { panic!("it knows the level") };
-    assert_eq!(added.level, Level::NEWEST);
+    assert_eq!(added.level, FormatLevel::NEWEST);
 }
 
 #[test]
@@ -158,10 +196,7 @@ fn number_of_replicas_changes_while_the_cluster_serves() {
     let mut cluster = Cluster::with_shape(3, 4, Some(1));
     cluster.run(Duration::from_secs(5));
     let request = |count| AdminRequest::SetReplicas { count };
-    let (code, text) = refusal(&mut cluster, request(3));
-    assert_eq!(code, Refusal::NEEDS_LEVEL);
-    assert!(text.contains("kv cluster upgrade"), "{text}");
-    upgrade(&mut cluster);
+
     assert_eq!(refusal(&mut cluster, request(2)).0, Refusal::WRONG_REPLICAS);
     for count in [3, 1] {
         assert_eq!(admin(&mut cluster, request(count)), Ok(AdminReply::Done));
@@ -176,25 +211,12 @@ fn number_of_replicas_changes_while_the_cluster_serves() {
     }
 }
 
-/// Starts a node of this release as a new member.
-pub(crate) fn add_member(cluster: &mut Cluster, number: u64) -> NodeId {
-    let call = Call::AddMember {
-        incarnation: Incarnation(500 + number),
-        address: address(NodeId(number)),
-        newest: Level::NEWEST,
-    };
-    let Ok(Answer::MemberAdded(added)) = cluster.call(call) else { panic!("it can join") };
-    cluster.add_process(added.id, Incarnation(500 + number), added.cluster, added.map);
-    added.id
-}
-
 #[test]
 fn cluster_that_grows_from_one_node_keeps_copies() {
     let mut cluster = Cluster::formed(1);
-    upgrade(&mut cluster);
     assert_eq!(cluster.map_of(NodeId(1)).replica_count, 1);
     for number in [2, 3] {
-        add_member(&mut cluster, number);
+        join(&mut cluster, number);
     }
     cluster.run(Duration::from_secs(20));
     let map = cluster.map_of(NodeId(1));
@@ -204,7 +226,6 @@ fn cluster_that_grows_from_one_node_keeps_copies() {
 #[test]
 fn log_follows_members_that_come_back_elsewhere() {
     let mut cluster = Cluster::formed(3);
-    upgrade(&mut cluster);
     for id in NODES {
         cluster.stop(id);
         let config = stored_config(&cluster, id, &moved(id));

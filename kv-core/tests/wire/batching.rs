@@ -22,7 +22,7 @@ fn probe(shard: u32, value: &'static str) -> (RequestFrame, Context) {
 fn with_sent_batch() -> ReadBatcher {
     let mut batcher = ReadBatcher::default();
     for read in [probe(1, "ann"), probe(4, "bob"), probe(2, "ann"), probe(3, "ann")] {
-        assert_eq!(batcher.push(read, 12), None);
+        assert_eq!(batcher.push(read), None);
     }
     let (request, _) = batcher.take().unwrap();
     let ClientRequest::SelectMany { shards, .. } = request.body else { panic!("{request:?}") };
@@ -48,11 +48,4 @@ fn a_refusal_answers_only_the_first_shard() {
     let again = with_sent_batch().split(refusal.clone(), &mut replies);
     assert_eq!(replies, [refusal]);
     assert_eq!(again, [probe(2, "ann"), probe(3, "ann")]);
-}
-
-#[test]
-fn older_nodes_get_one_request_per_shard() {
-    for version in [10, 11] {
-        assert_eq!(ReadBatcher::default().push(probe(1, "ann"), version), Some(probe(1, "ann")));
-    }
 }

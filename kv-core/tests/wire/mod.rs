@@ -5,12 +5,11 @@ mod frames;
 mod releases;
 mod sharing;
 mod unknown;
-mod versions;
 
 use kv_core::cluster::{Identity, Repair};
 use kv_core::codec;
 use kv_core::id::{Address, ClusterId, Incarnation, NodeId, ShardId, Timestamp};
-use kv_core::level::Level;
+use kv_core::level::FormatLevel;
 use kv_core::machine::{Command, MetaCommand};
 use kv_core::op::{Value, WriteOp};
 use kv_core::oracle::Raise;
@@ -41,7 +40,7 @@ fn golden_bytes_of_stored_values() {
             damage: StorageDamage { file: "wal".into(), offset: 7, what: "a checksum".into() },
             is_set_aside: true,
         }),
-        lock: Level::FIRST,
+        lock: FormatLevel::default(),
     };
     let put = WriteOp::Put { key: key(), value: Value::string("value") };
     let incarnation = Incarnation(44);
@@ -75,7 +74,7 @@ fn golden_bytes_of_stored_values() {
         ),
         format!("configuration: {}", hex(&Command::Configuration(configuration()).encode())),
         format!("identity: {}", hex(&codec::encode(&identity))),
-        format!("level: {}", hex(&Command::Level(Level(1)).encode())),
+        format!("level: {}", hex(&Command::Level(FormatLevel(1)).encode())),
         format!("set replicas: {}", meta(MetaCommand::SetReplicas { count: 3 })),
         format!("locate: {}", meta(MetaCommand::Locate { addresses })),
     ];

@@ -1,18 +1,16 @@
 //! Requests that share a frame.
 
-use kv_core::wire::{
-    self, ClientRequest, Context, Frame, RequestFrame, RequestPacker, VERSION_FIRST, VERSION_NEWEST,
-};
+use kv_core::wire::{self, ClientRequest, Context, Frame, RequestFrame, RequestPacker};
 
 fn request(correlation: u64) -> RequestFrame {
     RequestFrame { correlation, body: ClientRequest::Map }
 }
 
 /// The number of requests in each frame, after the way over the wire.
-fn packed(sizes: &[usize], version: u8) -> Vec<usize> {
+fn packed(sizes: &[usize]) -> Vec<usize> {
     let mut packer = RequestPacker::default();
     for (at, bytes) in (0..).zip(sizes) {
-        packer.push(request(at), Context::default(), *bytes, version).expect("it is known");
+        packer.push(request(at), Context::default(), *bytes);
     }
     let arrived = packer.frames().map(|it| wire::decode(&wire::encode(&it)).expect("it is whole"));
     let frames: Vec<_> = arrived.filter_map(Frame::into_requests).collect();
@@ -22,9 +20,8 @@ fn packed(sizes: &[usize], version: u8) -> Vec<usize> {
 
 #[test]
 fn small_requests_share_frames_in_their_order() {
-    assert_eq!(packed(&[10; 130], VERSION_NEWEST), [64, 64, 2]);
-    assert_eq!(packed(&[10, 10, 1 << 20, 10], VERSION_NEWEST), [2, 1, 1]);
-    assert_eq!(packed(&[10; 3], VERSION_FIRST), [1, 1, 1]);
+    assert_eq!(packed(&[10; 130]), [64, 64, 2]);
+    assert_eq!(packed(&[10, 10, 1 << 20, 10]), [2, 1, 1]);
 }
 
 #[test]

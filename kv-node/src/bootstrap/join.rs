@@ -34,7 +34,7 @@ use kv_core::client::{
 use kv_core::cluster::{ClusterMap, Identity, Member};
 use kv_core::id::{Address, NodeId};
 use kv_core::keyspace::{Catalog, Setting};
-use kv_core::level::Level;
+use kv_core::level::FormatLevel;
 use kv_core::node::Status;
 use kv_core::storage::StorageRequest;
 use kv_core::time::Instant;
@@ -231,7 +231,7 @@ impl Joiner {
 
     fn ask_to_be_added(&mut self) {
         let (incarnation, address) = (self.identity.incarnation, self.address.clone());
-        self.call(Call::AddMember { incarnation, address, newest: Level::NEWEST });
+        self.call(Call::AddMember { incarnation, address, newest: FormatLevel::NEWEST });
     }
 
     fn call(&mut self, call: Call) {
@@ -329,10 +329,6 @@ impl Joiner {
         match (&result, self.predecessor.take()) {
             (Ok(Answer::Map(view)), _) => self.on_map(&view.map),
             (Ok(Answer::Keyspaces(view)), Some(old)) => self.on_keyspaces(old, &view.catalog),
-            // The first release has no keyspaces.
-            (Err(CallError::Refused(Refusal::InvalidStep { .. })), Some(_)) => {
-                self.ask_to_be_added()
-            }
             _ => return self.on_end_of_round(result),
         }
         Ok(None)
@@ -465,10 +461,9 @@ pub(crate) async fn exchange(
     let mut connection = sockets::connect(to).await?;
     hello.features |= Hello::NODE;
     connection.send(&Frame::Hello(hello)).await?;
-    let version = match connection.source.next_frame().await? {
+    match connection.source.next_frame().await? {
         Frame::HelloReply(HelloReply::Welcome(welcome)) => {
             pin.lock().check(welcome.cluster, &request.body)?;
-            welcome.version
         }
         Frame::HelloReply(HelloReply::Refused(refusal)) => return Err(AskError::Refused(refusal)),
         Frame::Hello(_)
@@ -480,16 +475,10 @@ pub(crate) async fn exchange(
         | Frame::Reply(_) => {
             return Err(ReadError::Misplaced.into());
         }
-    };
-    let (correlation, mut context) = (request.correlation, Context::default());
+    }
+    let mut context = Context::default();
     context.caller = Some(Caller::Node);
-    let frame: Frame = match request.for_version(context, version) {
-        Ok(frame) => frame,
-        Err(refusal) => {
-            return Ok(ReplyFrame { correlation, body: ClientReply::Refused(refusal) });
-        }
-    };
-    connection.send(&frame).await?;
+    connection.send(&Frame::RequestWith(request, context)).await?;
     match connection.source.next_frame().await? {
         Frame::Reply(reply) => Ok(reply),
         Frame::Hello(_)

@@ -7,7 +7,7 @@ use clap::builder::{PathBufValueParser, TypedValueParser as _};
 use clap::{
     ArgGroup, Args as ClapArgs, CommandFactory as _, FromArgMatches as _, Parser, Subcommand,
 };
-use kv_core::level::Level;
+use kv_core::level::FormatLevel;
 
 use crate::bootstrap::bootstrap_options::BootstrapOptions;
 use crate::error::NodeError;
@@ -265,9 +265,9 @@ pub(crate) struct StartArgs {
     /// nodes allow, up to 7.
     #[arg(long, value_name = "COUNT", requires = "forming")]
     pub(crate) replicas: Option<u32>,
-    /// Highest format version (level) for a new cluster. Choose a lower one to let older releases join.
-    #[arg(long, default_value_t = Level::NEWEST.0)]
-    #[arg(value_parser = clap::value_parser!(u32).range(..=i64::from(Level::NEWEST.0)))]
+    /// Highest format version (level) for a new cluster. Choose 4 to let nodes of 0.5.0 join.
+    #[arg(long, default_value_t = FormatLevel::NEWEST.0)]
+    #[arg(value_parser = clap::value_parser!(u32).range(..=i64::from(FormatLevel::NEWEST.0)))]
     pub(crate) level: u32,
     /// How long an empty node listens for members of an existing cluster with the same name before it forms a new
     /// one. This catches a bootstrap node that has lost its data directory. 0 turns the check off.

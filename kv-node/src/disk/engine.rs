@@ -294,7 +294,7 @@ mod tests {
         let vfs = Arc::new(OsVfs::new(dir.path().to_owned()).unwrap());
         let options = OpenOptions::new("kv", NodeId(1), Incarnation(1));
         let mut engine: Engine = kv_storage::open(vfs, options).unwrap().engine;
-        apply(&mut engine, FULL, |_| Command::Level(FormatLevel::VALUES));
+        apply(&mut engine, FULL, |_| Command::Level(FormatLevel::NEWEST));
         (0..KEYS).for_each(|key| write(&mut engine, FULL, put(key)));
         // A table of one shard would go as a whole.
         write(&mut engine, BUSY, put(0));

@@ -253,12 +253,7 @@ mod tests {
 
         fn client(&self, id: u64) -> Arc<Mailbox> {
             let slot = Arc::clone(&ConnectionLimit::new(1).take().unwrap().slot);
-            Arc::new(Mailbox::new(
-                id,
-                (kv_core::wire::VERSION_FIRST, Origin::local()),
-                Arc::clone(&self.budget),
-                slot,
-            ))
+            Arc::new(Mailbox::new(id, Origin::local(), Arc::clone(&self.budget), slot))
         }
 
         /// The handles of the requests that are answered when `client` asks, each with true if the

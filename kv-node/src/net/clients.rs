@@ -17,7 +17,7 @@ use std::time::Duration;
 use kv_core::access::{Caller, Credentials};
 use kv_core::wire::{
     ClientReply, ClientRequest, Context, Frame, Received, Refusal, ReplyFrame, RequestFrame,
-    Unknown, VERSION_ACCESS_EXTRAS,
+    Unknown,
 };
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, watch};
 use tokio::time::{Instant, timeout};
@@ -40,8 +40,6 @@ const SMALL_REQUEST_BYTES: usize = 64 * 1024;
 /// The other side of a connection.
 #[derive(Debug)]
 pub(crate) struct Client {
-    /// The version of the protocol that it speaks.
-    pub(crate) version: u8,
     /// True if it is part of a node, and is believed when it names its callers.
     pub(crate) is_node: bool,
     pub(crate) visitor: Visitor,
@@ -137,8 +135,8 @@ impl Clients {
     ) -> Result<(), ReadError> {
         let Some(_open) = self.shutdown.admit_native() else { return Ok(()) };
         let slot = Arc::clone(&guard.slot);
-        let other = (client.version, client.visitor.origin.clone());
-        let mailbox = Arc::new(Mailbox::new(id, other, Arc::clone(&self.reply_budget), slot));
+        let origin = client.visitor.origin.clone();
+        let mailbox = Arc::new(Mailbox::new(id, origin, Arc::clone(&self.reply_budget), slot));
         let result = tokio::select! {
             biased;
             error = mailbox.write(&mut connection.writer) => self.undelivered(error),
@@ -246,9 +244,7 @@ impl Clients {
                 }
                 // A client that has just revoked its own credential still asks whether all nodes know of that.
                 Err(_)
-                    if body == ClientRequest::Access
-                        && client.version >= VERSION_ACCESS_EXTRAS
-                        && client.visitor.last_login().is_some() =>
+                    if body == ClientRequest::Access && client.visitor.last_login().is_some() =>
                 {
                     context.caller = client.visitor.last_login().map(Caller::User);
                 }

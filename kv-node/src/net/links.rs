@@ -15,7 +15,7 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
-use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -52,8 +52,7 @@ const BACKOFF_MAX: Duration = Duration::from_millis(500);
 #[derive(Debug)]
 pub(crate) struct Link {
     outbox: Outbox,
-    /// The version of the protocol on the connection; zero while there is none.
-    version: Arc<AtomicU8>,
+    is_connected: Arc<AtomicBool>,
     is_retired: Arc<AtomicBool>,
     counters: Arc<Counters>,
     addresses: watch::Sender<Vec<Address>>,
@@ -111,8 +110,7 @@ pub(crate) struct LinkTask {
     pub(crate) rng: Rng,
 }
 
-/// A connection, and the version of the protocol on it.
-type Opened = Result<(Connection, u8), LinkError>;
+type Opened = Result<Connection, LinkError>;
 
 /// Reason why a link has no connection.
 #[derive(Debug, thiserror::Error)]
@@ -158,18 +156,17 @@ impl Link {
     /// Starts to connect to one of `addresses`.
     fn open(task: LinkTask, addresses: watch::Sender<Vec<Address>>) -> Self {
         let (outbox, unsent) = outbox(UNSENT_BYTES_MAX);
-        let version = Arc::new(AtomicU8::new(0));
+        let is_connected = Arc::new(AtomicBool::new(false));
         let is_retired = Arc::new(AtomicBool::new(false));
         let counters = Arc::clone(&task.counters);
-        tokio::spawn(task.run(unsent, Arc::clone(&version), Arc::clone(&is_retired)));
-        Self { outbox, version, is_retired, counters, addresses }
+        tokio::spawn(task.run(unsent, Arc::clone(&is_connected), Arc::clone(&is_retired)));
+        Self { outbox, is_connected, is_retired, counters, addresses }
     }
 
-    /// Sends the part of a frame that the peer knows, or drops it.
+    /// Sends a frame, or drops it.
     pub(crate) fn send(&self, frame: PeerFrame) {
-        let version = self.version.load(Ordering::Relaxed);
-        let is_taken =
-            version > 0 && self.outbox.push(&Frame::Peer(frame.for_version(version))).is_ok();
+        let is_taken = self.is_connected.load(Ordering::Relaxed)
+            && self.outbox.push(&Frame::Peer(frame)).is_ok();
         if !is_taken {
             self.counters.dropped_frames.add();
         }
@@ -280,7 +277,7 @@ impl LinkTask {
     async fn run(
         mut self,
         mut unsent: Unsent,
-        version: Arc<AtomicU8>,
+        is_connected: Arc<AtomicBool>,
         is_retired: Arc<AtomicBool>,
     ) {
         let mut pause = BACKOFF_MIN;
@@ -289,14 +286,14 @@ impl LinkTask {
             let (address, opened) = self.open_any().await;
             let error = match opened {
                 Err(error) => error,
-                Ok((connection, spoken)) => {
+                Ok(connection) => {
                     let me = self.identity.borrow().node;
                     tracing::info!("{me} is connected to {} at {address}", self.peer);
                     last_reason.clear();
                     pause = BACKOFF_MIN;
-                    // Nothing may be left that was meant for another version.
+                    // Nothing may be left that was meant for the connection before.
                     unsent.clear();
-                    version.store(spoken, Ordering::Relaxed);
+                    is_connected.store(true, Ordering::Relaxed);
                     self.tell(LinkState::Up);
                     let error = tokio::select! {
                         error = converse(connection, &mut unsent) => error,
@@ -304,7 +301,7 @@ impl LinkTask {
                         // the connection is made anew.
                         Some(()) = moved(&mut self.addresses, &address) => LinkError::Moved,
                     };
-                    version.store(0, Ordering::Relaxed);
+                    is_connected.store(false, Ordering::Relaxed);
                     unsent.clear();
                     if error.is_end_of_peer() {
                         self.tell(LinkState::Down);
@@ -371,7 +368,7 @@ impl LinkTask {
         connection.send(&Frame::Hello(hello)).await?;
         match connection.source.next_frame().await? {
             Frame::HelloReply(HelloReply::Welcome(welcome)) if welcome.node == peer => {
-                Ok((connection, welcome.version))
+                Ok(connection)
             }
             Frame::HelloReply(HelloReply::Welcome(welcome)) if welcome.node == NodeId::UNKNOWN => {
                 Err(LinkError::NotJoined)

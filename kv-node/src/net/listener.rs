@@ -26,7 +26,7 @@ use std::time::Duration;
 use kv_core::id::{Incarnation, NodeId};
 use kv_core::wire::{
     Frame, FrameError, Hello, HelloRefusal, HelloReply, LocalIdentity, PeerFrame, PeerHello,
-    Received, Unknown, VERSION_FIRST, VERSION_LOGINS, VERSION_NEWEST,
+    Received, Unknown, VERSION_NEWEST, VERSION_OLDEST,
 };
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{mpsc, watch};
@@ -255,12 +255,9 @@ impl Listener {
 
     fn admit(&self, hello: &Hello, origin: Origin) -> Result<(HelloReply, Admitted), HelloRefusal> {
         let is_node: bool = hello.peer.is_some() || hello.features & Hello::NODE != 0;
-        self.security.check(&origin, is_node).map_err(|reason| {
-            match hello.version_max >= VERSION_LOGINS {
-                true => HelloRefusal::Insecure(reason.into()),
-                false => HelloRefusal::Malformed { reason: reason.into() },
-            }
-        })?;
+        self.security
+            .check(&origin, is_node)
+            .map_err(|reason| HelloRefusal::Insecure(reason.into()))?;
         let identity = self.identity.borrow();
         if let Some(peer) = &hello.peer
             && hello.cluster_name.as_ref() == Some(&identity.cluster_name)
@@ -271,7 +268,6 @@ impl Listener {
             HelloReply::Refused(refusal) => return Err(refusal),
             HelloReply::Welcome(welcome) => welcome,
         };
-        let version = welcome.version;
         let admitted = match &hello.peer {
             Some(hello) => {
                 self.seen.note(hello.node, origin.address.ip());
@@ -279,7 +275,7 @@ impl Listener {
             }
             None => {
                 let visitor = Visitor::new(Arc::clone(&self.security), origin);
-                let client = Client { version, is_node, visitor, credentials: None };
+                let client = Client { is_node, visitor, credentials: None };
                 let spare = || {
                     (hello.features & Hello::OPERATOR != 0).then(|| self.limits.operators.take())?
                 };
@@ -381,7 +377,7 @@ async fn read_hello(source: &mut FrameSource) -> Result<Hello, ReadError> {
 fn refusal_of(error: &ReadError) -> Option<HelloRefusal> {
     match error {
         ReadError::Frame(FrameError::Version(_)) => {
-            Some(HelloRefusal::Version { min: VERSION_FIRST, max: VERSION_NEWEST })
+            Some(HelloRefusal::Version { min: VERSION_OLDEST, max: VERSION_NEWEST })
         }
         error => malformed(error).map(|reason| HelloRefusal::Malformed { reason }),
     }
@@ -535,7 +531,7 @@ mod tests {
     #[tokio::test]
     async fn connections_that_are_meant_for_others_are_refused_with_the_reason() {
         let (listener, _requests) = listener();
-        let version = HelloRefusal::Version { min: VERSION_FIRST, max: VERSION_NEWEST };
+        let version = HelloRefusal::Version { min: VERSION_OLDEST, max: VERSION_NEWEST };
         let (version_min, version_max) = (VERSION_NEWEST + 1, VERSION_NEWEST + 2);
         let newer = Hello { version_min, version_max, ..client_hello() };
         let named = Hello::new(Some("other".to_owned()), None);
@@ -543,7 +539,7 @@ mod tests {
         let cluster = HelloRefusal::Cluster { id: OURS };
         let bytes = |hello| wire::encode(&Frame::Hello(hello));
         let mut newer_frame = bytes(client_hello());
-        newer_frame[4] = VERSION_FIRST + 1;
+        newer_frame[4] = wire::FRAME_VERSION + 1;
         let cases = [
             ("a newer frame", newer_frame, version.clone()),
             ("newer versions only", bytes(newer), version),

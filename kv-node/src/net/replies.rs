@@ -126,8 +126,6 @@ pub(crate) enum WriteError {
 pub(crate) struct Mailbox {
     /// Number of the connection, unique in the life of the process.
     pub(crate) id: u64,
-    /// The version of the protocol that the client speaks.
-    version: u8,
     /// The client, for the audit.
     pub(crate) origin: Origin,
     budget: Arc<MemoryBudget>,
@@ -167,15 +165,9 @@ struct Unsent {
 
 impl Mailbox {
     /// The mailbox of a connection that has just been opened.
-    pub(crate) fn new(
-        id: u64,
-        (version, origin): (u8, Origin),
-        budget: Arc<MemoryBudget>,
-        slot: Arc<Slot>,
-    ) -> Self {
+    pub(crate) fn new(id: u64, origin: Origin, budget: Arc<MemoryBudget>, slot: Arc<Slot>) -> Self {
         Self {
             id,
-            version,
             origin,
             budget,
             slot,
@@ -415,10 +407,8 @@ impl Asker {
         Self { mailbox, correlation, weight, forwarded_for: None }
     }
 
-    /// Sends the answer in words that the client knows. After the end of the connection it is
-    /// discarded.
+    /// Sends the answer. After the end of the connection it is discarded.
     pub(crate) fn answer(self, body: ClientReply) {
-        let body = body.for_version(self.mailbox.version);
         let reply = ReplyFrame { correlation: self.correlation, body };
         self.mailbox.push(&Frame::Reply(reply));
     }
@@ -447,7 +437,7 @@ mod tests {
     use super::*;
     use crate::net::connection_limit::ConnectionLimit;
     use crate::net::frames::pipe;
-    use kv_core::wire::{Refusal, VERSION_FIRST};
+    use kv_core::wire::Refusal;
 
     #[tokio::test]
     async fn client_has_memory_again_when_it_has_taken_its_replies() {
@@ -455,7 +445,7 @@ mod tests {
         let guard = ConnectionLimit::new(1).take().unwrap();
         let mailbox = Arc::new(Mailbox::new(
             1,
-            (VERSION_FIRST, Origin::local()),
+            Origin::local(),
             Arc::clone(&budget),
             Arc::clone(&guard.slot),
         ));

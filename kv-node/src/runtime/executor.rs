@@ -348,10 +348,6 @@ impl Executor {
             self.node.step(self.clock.now(), [Arrival::Runs(runs.into(), written)]);
         }
         if let Some(zone) = self.settings.zone.clone() {
-            // A new cluster begins at the first level, and raises it by itself.
-            if (1..kv_core::level::Level::ZONES.0).contains(&self.node.identity().lock.0) {
-                tracing::warn!("--zone has no effect until you have run 'kv cluster upgrade'");
-            }
             self.node.step(self.clock.now(), [Arrival::Zone(zone)]);
         }
         // A node that replaces a corrupt one during a shutdown must not take leadership back.

@@ -11,7 +11,6 @@ use std::time::Duration;
 use anyhow::{Context as _, bail, ensure};
 use kv_core::client::{Answer, Call, Router, RouterConfig, RouterInput, RouterOutput};
 use kv_core::id::{Address, Incarnation, NodeId, RequestHandle, ShardId};
-use kv_core::level::Level;
 use kv_core::node::{Input, Node, NodeConfig, Output, Start};
 use kv_core::raft::Role;
 use kv_core::storage::{StorageReply, StorageRequest};
@@ -34,7 +33,6 @@ const UNIX_TIME: Duration = Duration::from_secs(1 << 30);
 pub(crate) struct Shape {
     pub(crate) node_count: u64,
     pub(crate) shard_count: u32,
-    pub(crate) level: Level,
     /// The time of a frame.
     pub(crate) delay: Duration,
     /// The steps in which a caller waits. Heartbeats and the like go on meanwhile at their usual rate.
@@ -61,7 +59,6 @@ impl Server {
         let config = NodeConfig {
             shard_count: shape.shard_count,
             replica_count: Some(shape.node_count.min(3) as u32),
-            first_level: shape.level,
             ..NodeConfig::new(id, "costs", peers)
         };
         let start = Start { seed: id.0, now: Instant::ZERO, unix_time: UNIX_TIME };

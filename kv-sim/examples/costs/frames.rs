@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
 use kv_core::id::ShardId;
-use kv_core::level::Level;
 
 use crate::cluster::{Cluster, Shape};
 use crate::{DELAY, USUAL, key, put};
@@ -26,8 +25,7 @@ fn puts(cluster: &mut Cluster) -> anyhow::Result<()> {
 
 #[expect(clippy::cast_precision_loss, reason = "the counts are small")]
 pub(crate) fn count(node_count: u64, dir: &Path) -> anyhow::Result<()> {
-    let shape =
-        Shape { node_count, shard_count: 1_024, level: Level::NEWEST, delay: DELAY, ..USUAL };
+    let shape = Shape { node_count, shard_count: 1_024, delay: DELAY, ..USUAL };
     let mut cluster = Cluster::start(shape, dir)?;
     let meta = cluster.leader(ShardId::META).context("the meta group has no leader")?;
     let meta = usize::try_from(meta.0)?;

@@ -5,8 +5,6 @@
 use std::path::Path;
 use std::time::Duration;
 
-use kv_core::level::Level;
-
 use crate::USUAL;
 use crate::cluster::{Cluster, Shape};
 use crate::rounds::{Command, command};
@@ -19,7 +17,7 @@ fn run_counted_commands(cluster: &mut Cluster, commands: &[Command]) -> anyhow::
 
 /// Prints the name of each command, in the order of the counts.
 pub(crate) fn count(dir: &Path) -> anyhow::Result<()> {
-    let shape = Shape { node_count: 1, shard_count: 2, level: Level::NEWEST, ..USUAL };
+    let shape = Shape { node_count: 1, shard_count: 2, ..USUAL };
     for size in [400, 12_000] {
         let cluster: &mut Cluster = &mut Cluster::start(shape, &dir.join(size.to_string()))?;
         let fill = |head: &str, each: &dyn Fn(usize) -> String| -> Command {

@@ -16,20 +16,14 @@ use std::time::Duration;
 use anyhow::bail;
 use kv_core::client::Call;
 use kv_core::id::ShardId;
-use kv_core::level::Level;
 use kv_core::op::{Key, Value, WriteOp};
 use kv_core::ring::shard_of;
 use kv_core::txn::{Age, TxnWrite};
 
 use crate::cluster::{Cluster, Shape};
 
-const USUAL: Shape = Shape {
-    node_count: 3,
-    shard_count: 16,
-    level: Level::FIRST,
-    delay: Duration::ZERO,
-    tick: Duration::from_millis(1),
-};
+const USUAL: Shape =
+    Shape { node_count: 3, shard_count: 16, delay: Duration::ZERO, tick: Duration::from_millis(1) };
 /// With it a round trip takes a millisecond.
 const DELAY: Duration = Duration::from_micros(500);
 

@@ -7,7 +7,6 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use kv_core::client::{Call, TxnOp, TxnOptions};
-use kv_core::level::Level;
 use kv_core::op::Key;
 use kv_core::txn::Age;
 
@@ -100,7 +99,7 @@ fn read_and_write(cluster: &mut Cluster, pair: &[Key; 2]) -> anyhow::Result<()> 
 }
 
 pub(crate) fn count(dir: &Path) -> anyhow::Result<()> {
-    let shape = Shape { level: Level::NEWEST, delay: DELAY, tick: DELAY, ..USUAL };
+    let shape = Shape { delay: DELAY, tick: DELAY, ..USUAL };
     let cluster: &mut Cluster = &mut Cluster::start(shape, dir)?;
     cluster.part_leaders(USUAL.shard_count)?;
     let pair: [Key; 2] = keys(1).zip(keys(2)).next().context("shards have keys")?.into();

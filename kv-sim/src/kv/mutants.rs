@@ -123,9 +123,9 @@ pub(super) const ALL: &[Mutant] = mutants! {
     Core::AbortsAlone: "zoo/transactions", 0, "strict-serializability";
     Core::NeverAsks: "zoo/transactions", 0, "convergence";
     Core::LocksOutliveCoordinator: "zoo/transactions", 1, "convergence";
-    Core::EntryBeforeLevel: "upgrade/retention", 2, "levels";
-    Core::HashRuleAtRestart: "upgrade/rolling", 0, "same-states";
-    Core::NewerMessageSent: "upgrade/rolling", 0, "panic";
+    Core::TermKeepsOldLevel: "upgrade/born", 0, "levels";
+    Core::NewClusterStartsOld: "upgrade/born", 0, "convergence";
+    Core::TermRaisesTooFar: "upgrade/rolling", 0, "levels";
     Core::UpdateRunsTwice: "values/lists", 0, "typed-values";
     Core::RemovedHashKeepsFields: "values/hashes", 0, "typed-values";
     Core::ExpiryByReadersClock: "values/expiry", 0, "typed-values";

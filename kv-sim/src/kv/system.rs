@@ -10,7 +10,6 @@ use kv_core::availability::few_copies;
 use kv_core::cluster::ClusterMap;
 use kv_core::connection::{ATTEMPT_INTERVAL, undelivered_max};
 use kv_core::id::{Incarnation, NodeId, ShardId};
-use kv_core::level::Level;
 use kv_core::node::{Event, Node};
 use kv_core::ring;
 use kv_core::rng::Rng as CoreRng;
@@ -84,10 +83,6 @@ pub struct KvSystem {
     observer: Option<cells::Observer>,
     /// The first is that of the scenario's own workload.
     groups: Vec<Group>,
-    /// True if a workload has typed values.
-    is_typed: bool,
-    /// True if the cluster needs no operator to reach the newest level.
-    raises_itself: bool,
     quiet: Quiet,
     repairs: Repairs,
     timeline: Timeline,
@@ -164,28 +159,13 @@ impl KvSystem {
         }
         let groups: Vec<Group> = groups::of(scenario)?;
         let workload = groups[0].workload;
-        let typed: Option<&str> =
-            groups.iter().find(|it| it.workload.is_typed()).map(|it| it.scenario.workload.kind);
-        if let Some(kind) = typed.filter(|_| Release::before(scenario).newest < Level::VALUES) {
-            return Err(format!(
-                "`faults.exchange` has clients of the first release, which lack \"{kind}\": \
-                 set `from = \"0.2.0\"` there"
-            ));
-        }
-        if cluster.is_born_raised && !scenario.faults.is_empty() {
-            return Err(
-                "`cluster.first_level` cannot be combined with faults, which may delay the upgrade"
-                    .into(),
-            );
-        }
         if cluster.is_born_closed && scenario.workload.kind != "access" {
             return Err("`cluster.first_rights` needs the workload `access`".into());
         }
         let servers = (0..cluster.nodes + cluster.spares).map(ProcessId::Server);
         let founders = (0..cluster.nodes).map(ProcessId::Server).zip((1..).map(NodeId));
         let founders = founders.collect();
-        let raises_itself: bool =
-            typed.is_some() || cluster.leader_pause.is_some() || cluster.is_born_raised;
+
         marks::listen();
         Ok(Self {
             scenario: scenario.clone(),
@@ -195,11 +175,7 @@ impl KvSystem {
             map: None,
             changes: Changes::default(),
             invariants: Invariants::default(),
-            monitor: Monitor::new(
-                scenario,
-                groups.iter().any(|it| it.workload.breaks_rules()),
-                raises_itself,
-            ),
+            monitor: Monitor::new(scenario, groups.iter().any(|it| it.workload.breaks_rules())),
             progress: Progress::default(),
             safety_nets: SafetyNets::new(&scenario.never)?,
             clock_part: ClockPart::of(scenario),
@@ -211,12 +187,10 @@ impl KvSystem {
                 .then(|| Admission::new(cluster.pending_bytes_max)),
             observer: cells::Observer::of(scenario),
             groups,
-            is_typed: typed.is_some(),
-            raises_itself,
             quiet: Quiet::new(quiet),
             repairs: Repairs::default(),
             timeline: Timeline::new(scenario),
-            releases: Releases::new(scenario, workload.earlier_client_count(scenario)),
+            releases: Releases::new(scenario),
             copies: Copies::default(),
             home: HomeCluster::default(),
             next_foreign: None,
@@ -418,7 +392,6 @@ impl System for KvSystem {
                 .map_or_else(|| wall_clocks::unix_epoch(&self.scenario, &boot), |it| it.1),
             clock_error: Arc::clone(self.clock_errors.entry(boot.process).or_default()),
             calendar: self.calendar.clone(),
-            auto_upgrade: self.raises_itself && !self.scenario.cluster.is_born_raised,
             has_users: self.groups[0].workload.has_users(),
             is_observed: self.observer.is_some(),
             release,
@@ -698,18 +671,15 @@ impl System for KvSystem {
             judge::served(world, self.upgrader())?;
         }
         let changes = self.scenario.membership().map_or(Ok(()), |_| settled(world));
-        let is_upgraded: bool = self.scenario.mixes_releases() && !judge::has_old_release(world);
-        let raised = match is_upgraded || self.scenario.cluster.is_born_raised {
-            true => judge::raised(world),
-            false => Ok(()),
-        };
+        // A new cluster starts at the newest level, and an upgraded one must reach it.
+        let raised = if judge::has_old_release(world) { Ok(()) } else { judge::raised(world) };
         let equal = changes.and(raised).and_then(|()| judge::equal_replicas(world));
         let became_equal = self.quiet.check(world.now(), &equal);
         equal.and(became_equal).and_then(|()| judge::served(world, self.upgrader()))?;
         judge::released(world)?;
         if self.scenario.is_eventual() {
             cells::converged(world, self.has_set_clocks)?;
-        } else if self.is_typed {
+        } else {
             judge::swept(world)?;
         }
         if self.groups[0].workload.leaves_nothing() {

@@ -222,14 +222,7 @@ fn servers_begin_with_the_release_that_the_scenario_names() {
         let mut system = KvProtocol.system(&scenario, 1, None)?;
         Ok::<Release, String>(Life::boot(&mut system, 0, 0).server.release())
     };
-    assert_eq!(first_life(""), Ok(Release::NEWEST));
-    let second = first_life("faults.exchange.from = \"0.2.0\"").unwrap();
-    assert!(second != Release::NEWEST && (second.protocol, second.newest.0) == (9, 1));
-    let third = first_life("faults.exchange.from = \"0.3.0\"").unwrap();
-    assert!(third != Release::NEWEST && (third.protocol, third.newest.0) == (10, 2));
-    let fourth = first_life("faults.exchange.from = \"0.4.0\"").unwrap();
-    assert!(fourth != Release::NEWEST && (fourth.protocol, fourth.newest.0) == (11, 3));
-    assert_eq!([second, third, fourth].map(Release::has_runs), [false, true, true]);
-    assert!(Release::NEWEST.has_runs());
-    assert!(first_life("[faults.exchange]").unwrap_err().contains("set `from = \"0.2.0\"`"));
+    assert_eq!(first_life(""), Ok(Release::Current));
+    assert_eq!(first_life("[faults.exchange]"), Ok(Release::Previous));
+    assert_eq!(first_life("faults.exchange.from = \"0.5.0\""), Ok(Release::Previous));
 }

@@ -2,7 +2,7 @@
 
 use super::AvailabilityCheck::{self, OneWayPartition as OneWay, SlowDisk as Slow};
 use super::reader::Reader;
-use super::{Cluster, EarlierRelease, MILLISECOND, SECOND};
+use super::{Cluster, MILLISECOND, SECOND};
 use crate::engine::{
     Aim, Direction, Effect, FaultKind, FaultSpec, MemberChange, Membership, Shape, Target,
     Triggered, Victim, Victims,
@@ -50,17 +50,9 @@ const ROLES: [(&str, Victim); 4] = [
     ("client", Victim::Client),
 ];
 
-const RELEASES: [(&str, EarlierRelease); 4] = [
-    ("0.1.0", EarlierRelease::First),
-    ("0.2.0", EarlierRelease::Second),
-    ("0.3.0", EarlierRelease::Third),
-    ("0.4.0", EarlierRelease::Fourth),
-];
-
 /// The faults of a scenario, and those of their keys that concern only this store.
 pub(crate) struct Declared {
     pub(crate) faults: Vec<FaultSpec>,
-    pub(crate) earlier_release: Option<EarlierRelease>,
     pub(crate) is_operator_careless: bool,
     pub(crate) aim: Option<Aim>,
 }
@@ -131,7 +123,7 @@ pub(crate) fn read(
     }));
     faults
         .extend(reader.table("copy", |reader| FaultSpec::Copy { interval: interval(reader, 6.0) }));
-    let (exchange, earlier_release) = reader.table("exchange", exchange).unzip();
+    let exchange = reader.table("exchange", exchange);
     faults.extend(exchange);
     read_links(reader, &mut faults);
     read_clocks(reader, &mut faults);
@@ -172,15 +164,14 @@ pub(crate) fn read(
         duration: seconds(reader, "duration_seconds", 4.0),
     }));
     check_nodes(reader, &faults, cluster.nodes);
-    Declared { faults, earlier_release, is_operator_careless, aim }
+    Declared { faults, is_operator_careless, aim }
 }
 
-fn exchange(reader: &mut Reader<'_>) -> (FaultSpec, EarlierRelease) {
+fn exchange(reader: &mut Reader<'_>) -> FaultSpec {
     let (interval, downtime) = (interval(reader, 3.0), seconds(reader, "downtime_seconds", 0.5));
-    (
-        FaultSpec::Exchange { interval, downtime },
-        reader.choice("from", EarlierRelease::First, &RELEASES),
-    )
+    // A rolling upgrade starts at the last release, and at no other.
+    reader.choice("from", (), &[("0.5.0", ())]);
+    FaultSpec::Exchange { interval, downtime }
 }
 
 fn shapes(reader: &mut Reader<'_>) -> Vec<Shape> {

@@ -100,8 +100,6 @@ pub struct Scenario {
     pub disk_space: DiskSpace,
     /// The declared faults.
     pub faults: Vec<FaultSpec>,
-    /// The release of the clients, and of the servers before they are exchanged; none: this one.
-    pub earlier_release: Option<EarlierRelease>,
     /// True if the operator who changes the members makes mistakes, and forces changes.
     pub is_operator_careless: bool,
     /// The same scenario with `cluster.fewer_nodes`, for half of the seeds.
@@ -122,20 +120,6 @@ pub enum Leaders {
     Together,
     /// No server leads more than half of them.
     Spread,
-}
-
-/// A release before this one.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
-pub enum EarlierRelease {
-    /// 0.1.0.
-    First,
-    /// 0.2.0.
-    Second,
-    /// 0.3.0.
-    Third,
-    /// 0.4.0.
-    Fourth,
 }
 
 /// The size of the servers' memtables and caches.
@@ -246,8 +230,6 @@ pub struct Cluster {
     pub lease_drift: Option<u32>,
     /// Bytes of writes that a server may have under way.
     pub pending_bytes_max: usize,
-    /// Without effect. Scenarios of an earlier release have this key.
-    pub crowded_percent: u64,
     /// The size of memtables and caches.
     pub memory: Memory,
     /// Number of servers that form the cluster for half of the seeds.
@@ -262,8 +244,6 @@ pub struct Cluster {
     pub gather: u64,
     /// True if a server has another address after each start.
     pub changes_addresses: bool,
-    /// True if the new cluster begins at the newest level, and no server raises it later.
-    pub is_born_raised: bool,
     /// True if the new cluster gives nobody a right, as one with TLS does.
     pub is_born_closed: bool,
 }
@@ -386,7 +366,7 @@ impl Scenario {
             );
         }
         let has_spares = reader.has_in("cluster", "spares");
-        let faults::Declared { faults, earlier_release, is_operator_careless, aim } =
+        let faults::Declared { faults, is_operator_careless, aim } =
             section(&mut reader, "faults", |reader| {
                 faults::read(reader, &cluster, has_spares, &checks)
             });
@@ -434,7 +414,6 @@ impl Scenario {
             disk,
             disk_space,
             faults,
-            earlier_release,
             is_operator_careless,
             never,
             answer_time,
@@ -700,7 +679,6 @@ fn cluster(reader: &mut Reader<'_>, nodes: Option<u16>) -> Cluster {
             .map(|ppm| ppm as u32),
         pending_bytes_max: reader.integer("pending_bytes_max", 64 << 20, 1_024..=1 << 30) as usize,
         watches_runs: reader.choice("runs", false, &[("ignored", false), ("watched", true)]),
-        crowded_percent: reader.integer("crowded_percent", 0, 0..=100),
         leader_pause: reader
             .optional_number("leader_pause_seconds", 0.1..=3_600.0)
             .map(|seconds| (seconds * SECOND) as u64),
@@ -711,7 +689,6 @@ fn cluster(reader: &mut Reader<'_>, nodes: Option<u16>) -> Cluster {
             false,
             &[("fixed", false), ("changing", true)],
         ),
-        is_born_raised: reader.choice("first_level", false, &[("first", false), ("newest", true)]),
         is_born_closed: reader.choice("first_rights", false, &[("all", false), ("none", true)]),
     };
     if cluster.request_cost > 0 && cluster.leader_pause.is_none() {

@@ -1,7 +1,5 @@
 //! The options of a test cluster.
 
-use kv_core::level::Level;
-
 use super::Cluster;
 
 /// The options of a [`Cluster`]. Without any, a test gets what users get: the newest format version and the default
@@ -10,7 +8,6 @@ use super::Cluster;
 #[must_use = "a builder does nothing until it is started"]
 pub struct Builder {
     pub(super) node_count: usize,
-    pub(super) level: Option<Level>,
     pub(super) options: Vec<String>,
     pub(super) has_frontends: bool,
     pub(super) has_tls: bool,
@@ -38,19 +35,12 @@ impl Builder {
     pub(super) fn new(node_count: usize) -> Self {
         Self {
             node_count,
-            level: None,
             options: Vec::new(),
             has_frontends: false,
             has_tls: false,
             network: Network::Loopback,
             storage: Storage::Memory,
         }
-    }
-
-    /// Creates the cluster at an older format version, as an earlier release would have.
-    pub fn level(mut self, level: Level) -> Self {
-        self.level = Some(level);
-        self
     }
 
     /// Adds options of `kv-node start` for every node.

@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use kv_client::access::{Options, Tls, TlsFiles};
 use kv_client::blocking::Client;
-use kv_core::level::Level;
 use kv_core::node::{ShardStatus, Status};
 use kv_core::op::Value;
 use kv_core::raft::Role;
@@ -116,13 +115,6 @@ impl Cluster {
             let statuses: Option<Vec<_>> = (0..self.size()).map(|at| self.status(at)).collect();
             statuses.filter(|statuses| all_follow_leaders(statuses))
         });
-        // A new cluster forms at version 0 and upgrades itself a moment later.
-        let level = self.settings.level.unwrap_or(Level::NEWEST);
-        if level > Level(0) {
-            wait::until(&format!("format version {}", level.0), || {
-                self.has_level(level).then_some(())
-            });
-        }
     }
 
     /// Waits until the cluster has `member_count` members and no shard is moving.
@@ -132,20 +124,6 @@ impl Cluster {
             let map = self.client().map().ok()?.map;
             (map.members.len() == member_count && !map.is_moving()).then_some(())
         });
-    }
-
-    fn has_level(&self, level: Level) -> bool {
-        let Ok(levels) = self.client().with_deadline(STATUS_DEADLINE).levels() else {
-            return false;
-        };
-        let mut members = levels.members.iter().filter_map(|(_, member)| member.as_ref());
-        // The programs under test may be those of an earlier release.
-        let level = members
-            .clone()
-            .map(|member| member.newest)
-            .max()
-            .map_or(level, |newest| newest.min(level));
-        levels.level >= level && !levels.is_rising && members.all(|member| member.behind_count == 0)
     }
 }
 

@@ -42,9 +42,6 @@ impl Cluster {
             // A test writes little, and may run where not much is free.
             command.args(["--disk-reserve", "64"]);
         }
-        if let Some(level) = self.settings.level {
-            command.args(["--level", &level.0.to_string()]);
-        }
         if self.settings.has_frontends {
             let Ports { redis, http, etcd, admin, .. } = self.ports[at];
             for (option, port) in

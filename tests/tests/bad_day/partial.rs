@@ -2,7 +2,6 @@
 
 use std::{io, thread};
 
-use kv_core::level::Level;
 use kv_tests::cluster::Cluster;
 use kv_tests::http::send;
 use kv_tests::redis::Redis;
@@ -24,7 +23,6 @@ fn code_with_closed_output(run: Run) -> Option<i32> {
 #[test]
 fn a_dry_run_rejects_what_the_import_rejects() {
     let cluster = Cluster::start(1);
-    let old = Cluster::builder(1).level(Level(0)).start();
     let [lines, rdb] =
         ["all.jsonl", "all.rdb"].map(|name| cluster.path(name).display().to_string());
     let script: String =
@@ -35,17 +33,11 @@ fn a_dry_run_rejects_what_the_import_rejects() {
         .kv(&root)
         .input("role revoke anonymous\nrole grant anonymous write default --prefix a\n")
         .succeeds();
-    // Each import waits some seconds for the old cluster to upgrade itself, so they run at the same time.
-    thread::scope(|scope| {
-        for option in ["--dry-run", ""] {
-            for file in [&lines, &rdb] {
-                let line: String = format!("import {file} {option}");
-                let import = old.kv(&line);
-                scope.spawn(|| import.exits(2).says("level 1"));
-                cluster.kv(&line).exits(2).says("write access to");
-            }
+    for option in ["--dry-run", ""] {
+        for file in [&lines, &rdb] {
+            cluster.kv(&format!("import {file} {option}")).exits(2).says("write access to");
         }
-    });
+    }
     cluster.check_values(&[("a", None)]);
     cluster.kv("import -").input("key,value\na,1\n").succeeds();
     cluster.check_values(&[("a", Some("1"))]);

@@ -10,7 +10,6 @@ use kv_client::blocking::Client;
 use kv_client::indexes::{ColumnType, Definition, Index, Lookup, State};
 use kv_client::values::ErrorKind;
 use kv_client::{ClientError, Expect, WriteBatch};
-use kv_core::level::Level;
 use kv_tests::cluster::Cluster;
 use kv_tests::wait;
 
@@ -136,9 +135,6 @@ fn no_value_fails_a_write_and_large_hashes_are_indexed() {
 #[test]
 fn wrong_commands_say_what_to_do() {
     let create = "index create i --prefix u/";
-    let old = Cluster::builder(1).level(Level(0)).start();
-    old.kv(&format!("{create} --field a:text")).exits(2).says("kv cluster upgrade");
-
     let cluster = Cluster::start(1);
     cluster.kv("keyspace create loose --eventual --replicas 1").succeeds();
     cluster.kv("hash set u/1 a x").succeeds();

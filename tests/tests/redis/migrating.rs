@@ -5,7 +5,6 @@ use std::fs;
 use std::thread;
 use std::time::Duration;
 
-use kv_core::level::Level;
 use kv_tests::cluster::Cluster;
 use kv_tests::process::Process;
 use kv_tests::redis::{Connection, Redis};
@@ -234,14 +233,6 @@ fn a_shortened_expiry_is_reported() {
     sides.source("SET a 1 EXAT 253402300799; SAVE");
     sides.expect("kv migrate $URL --scan", 0, "beyond the year 3084");
     sides.expect("kv import dump.rdb", 0, "beyond the year 3084");
-}
-
-#[test]
-#[ignore = "needs redis-server"]
-fn a_migration_waits_for_the_level_of_a_new_cluster() {
-    let sides = Sides::new(Cluster::builder(1).frontends().level(Level(0)).start(), &[]);
-    sides.source("SET a 1");
-    sides.expect("(sleep 1; kv cluster upgrade) & kv migrate $URL --scan", 0, "copied 1 key");
 }
 
 #[test]

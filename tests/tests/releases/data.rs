@@ -12,7 +12,6 @@ use std::sync::Arc;
 
 use kv_client::access::{Credentials, Options};
 use kv_core::id::{Incarnation, NodeId};
-use kv_core::level::Level;
 use kv_core::wire::{self, ClientReply, Frame, Refusal, ReplyFrame, RequestFrame};
 use kv_storage::OpenOptions;
 use kv_storage::vfs::OsVfs;
@@ -79,7 +78,6 @@ fn unpack(archive: &str, cluster: &Cluster) {
 fn start_all(cluster: &mut Cluster) {
     (0..cluster.size()).for_each(|at| cluster.restart(at));
     cluster.wait_until_ready();
-    cluster.kv("cluster upgrade").succeeds();
 }
 
 /// Stops the nodes, none of which may have found corruption.
@@ -98,7 +96,7 @@ fn token_of_chief(release: &str) -> String {
 #[track_caller]
 fn check(path: &str, node_count: usize) {
     let folder = fixture(path);
-    let mut cluster = Cluster::builder(node_count).level(Level(0)).prepare();
+    let mut cluster = Cluster::builder(node_count).prepare();
     for at in 0..cluster.size() {
         copy(&folder.join(format!("n{}", at + 1)), &cluster.data_dir(at));
         check_whole(&cluster.data_dir(at));
@@ -153,7 +151,7 @@ fn tables_of_a_cluster_of_0_2_are_read() {
 #[test]
 #[ignore = "needs curl and redis-cli"]
 fn streams_scripts_and_receipts_of_0_2_are_read() {
-    let mut cluster = Cluster::builder(1).level(Level(0)).prepare();
+    let mut cluster = Cluster::builder(1).prepare();
     unpack("r1/data/ports/nodes.tar.gz", &cluster);
     start_without_etcd(&mut cluster);
     transcript::check_with_tools("r1/data/ports/kv.txt", &cluster);
@@ -162,7 +160,7 @@ fn streams_scripts_and_receipts_of_0_2_are_read() {
 #[test]
 #[ignore = "needs curl and redis-cli"]
 fn secure_cluster_of_0_3_keeps_everything() {
-    let mut cluster = secure::prepare(Cluster::builder(3).level(Level(0)), None);
+    let mut cluster = secure::prepare(Cluster::builder(3), None);
     unpack("r2/data/nodes.tar.gz", &cluster);
     secure::log_in(&mut cluster, &token_of_chief("r2"));
     // The second time, the directories are those of this release.
@@ -195,7 +193,7 @@ fn runs_and_access_files_of_0_3_are_read() {
 
 /// Starts nodes on the directories in an archive, restarts them once, and runs transcripts against them.
 fn check_archive(archive: &str, node_count: usize, transcripts: &[&str]) {
-    let mut cluster = Cluster::builder(node_count).level(Level(0)).frontends().prepare();
+    let mut cluster = Cluster::builder(node_count).frontends().prepare();
     unpack(archive, &cluster);
     // Only this cluster has users.
     if archive == "r3/data/nodes.tar.gz" {

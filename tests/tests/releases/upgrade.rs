@@ -12,7 +12,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread;
 
 use kv_check::Verdict;
-use kv_core::level::Level;
+use kv_core::level::FormatLevel;
 use kv_core::machine::CHECKPOINT_ENTRIES;
 use kv_core::op::{Row, Value};
 use kv_tests::cluster::Cluster;
@@ -152,11 +152,6 @@ impl<'a> Upgrade<'a> {
         (0..NODES).for_each(|at| transcript::check_at_node(&path, &self.cluster, at, &variables));
     }
 
-    /// False until this tree adds a level to that of the last release.
-    fn needs_raise(&self) -> bool {
-        Level(4) < Level::NEWEST
-    }
-
     fn exchange_all(&mut self, load: &Load) {
         load.goes_on("writes to the old release");
         for at in 0..NODES {
@@ -171,13 +166,8 @@ impl<'a> Upgrade<'a> {
                 self.exchange(at, self.new_node(at));
             } else if at == 1 {
                 pour(&self.cluster, "one old node");
-                if self.needs_raise() {
-                    let said = ask_for_upgrade(&self.cluster, &[], 2);
-                    assert!(
-                        said.contains("n3") && said.contains(self.old.pinned.version),
-                        "{said}"
-                    );
-                }
+                let said = ask_for_upgrade(&self.cluster, &[], 2);
+                assert!(said.contains("n3") && said.contains(self.old.pinned.version), "{said}");
             }
         }
         load.goes_on("writes to the new release");
@@ -185,17 +175,15 @@ impl<'a> Upgrade<'a> {
 
     fn raise(&self, load: &Load) {
         let cluster: &Cluster = &self.cluster;
-        if self.needs_raise() {
-            let said = ask_for_upgrade(cluster, &["--check"], 0);
-            assert!(said.contains("every member is ready"), "{said}");
-            let said = ask_for_upgrade(cluster, &[], 0);
-            assert!(
-                said.contains(&format!("the cluster is at format {}", Level::NEWEST)),
-                "{said}"
-            );
-            load.goes_on("writes after the raise");
-            self.check_each_node();
-        }
+        let said = ask_for_upgrade(cluster, &["--check"], 0);
+        assert!(said.contains("every member is ready"), "{said}");
+        let said = ask_for_upgrade(cluster, &[], 0);
+        assert!(
+            said.contains(&format!("the cluster is at format {}", FormatLevel::NEWEST)),
+            "{said}"
+        );
+        load.goes_on("writes after the raise");
+        self.check_each_node();
         pour(cluster, "raised");
         let said = ask_for_upgrade(cluster, &[], 0);
         assert!(said.contains("nothing to do"), "{said}");
@@ -208,7 +196,7 @@ impl<'a> Upgrade<'a> {
         let before = content(&dir);
         let output = self.old_node(0).stdin(Stdio::null()).output().unwrap();
         let said = String::from_utf8_lossy(&output.stderr).into_owned();
-        let reason: String = Level::NEWEST.to_string();
+        let reason: String = FormatLevel::NEWEST.to_string();
         assert!(!output.status.success() && said.contains(&reason), "{said}");
         assert!(content(&dir) == before, "it has changed the data");
         let mut doctor = build::kv_node();
@@ -272,11 +260,9 @@ pub(super) fn exchange_under_load(security: Security) {
         let (load, kv) = (&load, &kv);
         scope.spawn(move || load.run(&load.visits, |_| (kv(&add), String::new())));
         let ended = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
-            upgrade.exchange_all(&load);
-            upgrade.raise(&load);
-            if upgrade.needs_raise() {
-                upgrade.try_downgrade(&load);
-            }
+            upgrade.exchange_all(load);
+            upgrade.raise(load);
+            upgrade.try_downgrade(load);
         }));
         load.is_over.store(true, Ordering::Relaxed);
         ended.unwrap_or_else(|panic| std::panic::resume_unwind(panic));

@@ -144,7 +144,10 @@ pub(super) fn all(name: &'static str) -> Vec<(&'static str, Request)> {
             "administration",
             Request::Meeting { shard, epoch, request: meeting::Request::Topics.into() },
         ),
-        ("administration", Request::AddMember { incarnation, address, newest: FormatLevel(0) }),
+        (
+            "administration",
+            Request::AddMember { incarnation, address, newest: FormatLevel::NEWEST },
+        ),
         ("administration", Request::Admin(AdminRequest::Upgrade)),
         ("administration", Request::Admin(AdminRequest::StepTime)),
         ("administration", Request::Admin(AdminRequest::AdvanceTime { past: at, force: true })),

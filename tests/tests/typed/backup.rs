@@ -7,7 +7,6 @@ use std::{fs, thread};
 
 use kv_client::blocking::Client;
 use kv_client::{ClientError, Value, WriteBatch};
-use kv_core::level::Level;
 use kv_tests::cluster::Cluster;
 use kv_tests::{scaled, wait};
 
@@ -117,9 +116,7 @@ fn each_backup_of_a_chain_restores_its_own_moment_with_all_types_and_keyspaces()
     run("delete gone; list pop-front jobs; keyspace drop dropped");
     source.kv(&format!("backup {dir}")).succeeds().says("6 keys (2 changed, 2 deleted)");
 
-    let old = Cluster::builder(1).level(Level(0)).start();
-    old.kv(&format!("restore {dir}")).exits(2).says("kv cluster upgrade");
-    old.kv("backup all.kvb").succeeds().says("within the retention");
+    target.kv("backup all.kvb").succeeds().says("within the retention");
     target.kv(&format!("backup {dir}")).exits(2).says("another cluster");
     for resume in ["", " --resume"] {
         assert!(

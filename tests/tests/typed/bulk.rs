@@ -7,7 +7,6 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use kv_client::values::{Kind, Only};
 use kv_client::{Bytes, KeyInfo, PageLimit, Value};
-use kv_core::level::Level;
 use kv_tests::cluster::Cluster;
 use kv_tests::process::Process;
 use kv_tests::run::Printed;
@@ -28,20 +27,6 @@ fn a_listing_and_a_scan_of_one_snapshot_keep_their_rows_apart() {
     let facts: Vec<(Kind, u64)> = keys.iter().map(|info| (info.kind, info.bytes)).collect();
     assert_eq!(facts, [(Kind::String, 3), (Kind::List, 50_001)]);
     assert_eq!(scan.next_page().unwrap().unwrap()[0].found.value, Value::string("22"));
-}
-
-#[test]
-fn plain_strings_need_no_upgrade() {
-    let cluster = Cluster::builder(1).level(Level(0)).start();
-    cluster
-        .kv("import -")
-        .input("key,value,type\na,1,\nb,2,set")
-        .exits(2)
-        .says("kv cluster upgrade");
-    cluster.kv("import -").input("key,value\nk/1,v\nk/2,v\nk/3,v\nk0,v").succeeds();
-    cluster.kv("delete k/1 none").succeeds().says("deleted 1 key");
-    cluster.kv("delete --prefix k/ --yes").succeeds().says("deleted 2 keys");
-    assert_eq!(cluster.kv("keys").succeeds().all(), "k0\n");
 }
 
 #[test]

@@ -13,9 +13,7 @@ use kv_client::values::{Algebra, End, ErrorKind, Kind, Plan, Ttl};
 use kv_client::{
     Bytes, ClientError, Consistency, Expect, KeyRange, PageLimit, Setting, WriteBatch,
 };
-use kv_core::level::Level;
 use kv_tests::cluster::Cluster;
-use kv_tests::process::Process;
 use kv_tests::wait;
 
 #[track_caller]
@@ -61,30 +59,6 @@ fn each_mistake_has_its_error_and_changes_nothing() {
     assert!(list.pop_back().unwrap() == Some(large));
     client.put("list", "v").unwrap();
     assert_eq!(client.key("list").kind().unwrap(), Some(Kind::String));
-}
-
-#[test]
-fn a_cluster_of_the_first_level_says_how_to_raise_it() {
-    let cluster = Cluster::builder(1).level(Level(0)).start();
-    for line in ["counter add k", "keyspace create a", "put k v --ttl 1s", "list move-to a b"] {
-        cluster.kv(line).exits(2).says("'kv cluster upgrade'");
-    }
-}
-
-#[test]
-fn an_import_waits_for_the_level_of_a_new_cluster() {
-    let cluster = Cluster::builder(1).level(Level(0)).start();
-    let record: &str = r#"{"key":"k","value":"v","expires":"2999-01-01T00:00:00Z"}"#;
-    std::fs::write(cluster.path("all.jsonl"), record).unwrap();
-    let command = cluster.kv("--timeout 60 import all.jsonl").into_command();
-    let mut import = Process::start_with_output(command, &cluster.path("import.log"));
-    // Lets the import see the old level first. If it starts later, it passes too.
-    std::thread::sleep(Duration::from_millis(500));
-    // It waits for only a few seconds, which a slow upgrade must not use up.
-    import.send_signal("STOP");
-    cluster.kv("cluster upgrade").succeeds();
-    assert!(import.signal("CONT").success());
-    cluster.check_values(&[("k", Some("v"))]);
 }
 
 #[test]

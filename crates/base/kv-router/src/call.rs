@@ -192,15 +192,13 @@ pub enum Call {
     /// [`Call::ScanAt`] of a range whose keys have the `{tag}` of its start, and so lie on one shard.
     ScanTagged(KeyRange, Timestamp),
     /// A new timestamp, and the values at it of those keys that the leader of the first one can read at once. Answered
-    /// by [`Answer::Lookups`]. Nodes before 0.4.0 refuse it.
+    /// by [`Answer::Lookups`].
     GetMany(Vec<Key>),
-    /// A question to one shard as of a timestamp of the oracle. Answered by [`Answer::Done`]. Nodes before 0.4.0 refuse
-    /// it.
+    /// A question to one shard as of a timestamp of the oracle. Answered by [`Answer::Done`].
     Inspect(ShardId, Timestamp, Box<Inspection>),
-    /// Cluster time and the wall clocks. Nodes before 0.5.0 tell only cluster time.
+    /// Cluster time and the wall clocks.
     Time,
     /// [`Call::Inspect`] for one node's replica, with an inspection [that is for one](Inspection::is_for_replica).
-    /// Nodes before 0.5.0 refuse it.
     InspectReplica(Address, ShardId, Timestamp, Box<Inspection>),
     /// [`Call::Map`] for one node, so that no time is lost on nodes that are down.
     MapOf(Address),
@@ -530,9 +528,6 @@ impl Call {
             (Self::Meeting(_), ClientReply::Meeting(reply)) => Answer::Meeting(reply),
             (Self::Timestamp, ClientReply::Timestamp(at)) => Answer::Timestamp(at),
             (Self::Time, ClientReply::Time(time)) => Answer::Time(time),
-            (Self::Time, ClientReply::Timestamp(at)) => {
-                Answer::Time(ClusterTime::of_timestamp(at).into())
-            }
             (Self::Outcome { .. }, ClientReply::Txn(TxnReply::Committed { commit_ts })) => {
                 Answer::Outcome(TxnOutcome::Committed { commit_ts })
             }
@@ -540,19 +535,11 @@ impl Call {
                 Answer::Outcome(TxnOutcome::Aborted)
             }
             (Self::Status { .. }, ClientReply::Status(status)) => Answer::Status(status),
-            (Self::Report { .. }, reply) => Answer::Report(reply.into_report()?.into()),
-            (Self::Map | Self::MapOf(_), ClientReply::Map(view)) => Answer::Map(view),
-            (Self::Admin(AdminRequest::AddNode { .. }), ClientReply::MemberAdded(added)) => {
-                Answer::Admin((*added).into())
+            (Self::Report { .. }, ClientReply::Report(status, report)) => {
+                Answer::Report((*status, report).into())
             }
+            (Self::Map | Self::MapOf(_), ClientReply::Map(view)) => Answer::Map(view),
             (Self::AddMember { .. }, ClientReply::MemberAdded(added)) => Answer::MemberAdded(added),
-            // A cluster of the first release has the first level.
-            (
-                Self::AddMember { .. },
-                ClientReply::Admin(AdminReply::NodeAdded { id, cluster, map }),
-            ) => Answer::MemberAdded(
-                Added { id, cluster, map, level: level::FormatLevel::FIRST }.into(),
-            ),
             (Self::Levels, ClientReply::Levels(levels)) => Answer::Levels(levels),
             (Self::Admin(_) | Self::Join { .. }, ClientReply::Admin(reply)) => Answer::Admin(reply),
             _ => return None,

@@ -9,7 +9,6 @@ use alloc::vec::Vec;
 use core::time::Duration;
 
 use kv_types::id::{ShardId, Timestamp};
-use kv_types::level::FormatLevel;
 use kv_types::op::{Found, Key};
 use kv_types::read::{Fetch, Fetched, Need};
 use kv_types::tables::SortedMap;
@@ -29,7 +28,7 @@ pub(super) struct Drafts {
     pub(super) keys: BTreeMap<Key, Draft>,
     /// Keys that are locked, and whose heads have not fitted into the answer.
     headless: SortedMap<ShardId, BTreeSet<Key>>,
-    /// Keys whose operations run at the leader: they read too much, or the leader is of an earlier release.
+    /// Keys whose operations run at the leader: they read too much.
     pub(super) undrafted: BTreeSet<Key>,
     pub(super) bytes: usize,
     /// The wall clock at the time zero of the router, if all keys are drafted.
@@ -119,13 +118,7 @@ impl Drafts {
     }
 
     /// Takes the answer to a request.
-    pub(super) fn add(
-        &mut self,
-        shard: ShardId,
-        keys: &[Key],
-        Fetched { heads, rows }: Fetched,
-        level: FormatLevel,
-    ) {
+    pub(super) fn add(&mut self, shard: ShardId, keys: &[Key], Fetched { heads, rows }: Fetched) {
         let headless: &mut BTreeSet<Key> = self.headless.entry(shard).or_default();
         headless.extend(keys.iter().skip(heads.len()).cloned());
         for (key, head) in keys.iter().zip(heads) {
@@ -137,7 +130,7 @@ impl Drafts {
             if !is_current {
                 self.newest = self.newest.max(head.0);
                 self.bytes += head.1.as_ref().map_or(0, Datum::size);
-                self.keys.insert(key.clone(), Draft::new(key.keyspace, head).at_level(level));
+                self.keys.insert(key.clone(), Draft::new(key.keyspace, head));
             }
         }
         let Some(key) = keys.first() else { return };

@@ -76,8 +76,6 @@ pub(super) struct Claims {
     pub(super) values: Vec<(Index, Vec<Bytes>)>,
     /// Their claims that are not locked yet.
     pub(super) unlocked: SortedMap<ShardId, Vec<Key>>,
-    /// True once a leader has refused to lock several claims in one step.
-    pub(super) locks_singly: bool,
     /// The error if two of the transaction's own keys have one value.
     pub(super) duplicate: Option<ValueError>,
 }
@@ -177,8 +175,6 @@ pub(super) struct Transaction {
     pub(super) defers_confirmation: bool,
     /// The result of the waiting call, if the transaction ends without its writes once its reads are confirmed.
     pub(super) withheld: Option<Result<Answer, CallError>>,
-    /// True if one of its leaders can confirm reads only by a logged commit.
-    pub(super) needs_log: bool,
     /// True if it is an attempt of a batch.
     pub(super) is_batch: bool,
     /// The name under which nodes know it.
@@ -260,7 +256,6 @@ impl Transaction {
             began_at: now - options.elapsed,
             defers_confirmation: options.defers_confirmation,
             withheld: None,
-            needs_log: false,
             is_batch: false,
             id: None,
             phase: Phase::Open,

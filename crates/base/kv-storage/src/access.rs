@@ -1,14 +1,13 @@
 //! The file `ACCESS`: the node's copy of the [users and roles](kv_types::access).
 //!
 //! It is a [note] with the magic `KVA1`. With it a node checks requests after a restart, even while it
-//! hears of no other node. With extras, which need level 3, the magic is `KVA2` and they follow in the same note:
+//! hears of no other node. With extras, the magic is `KVA2` and they follow in the same note:
 //! a crash must not leave a token without its expiry.
 
 use std::io;
 
 use kv_types::access::{Access, Extras};
 use kv_types::cluster::Identity;
-use kv_types::level::Level;
 
 use crate::note;
 use crate::vfs::Vfs;
@@ -34,9 +33,9 @@ pub fn begin(vfs: &dyn Vfs, identity: &Identity, is_secure: bool) -> io::Result<
     let first: Access = match (read(vfs)?, &identity.cluster) {
         (stored @ Some(_), Some(_)) => return Ok(stored),
         (_, None) => Access::first(!is_secure),
-        // The file is lost, or the node has just joined. Only an old cluster is certain to have no users.
-        (None, Some(_)) if is_secure || identity.lock >= Level::ACCESS => return Ok(None),
-        (None, Some(_)) => Access::first(true),
+        // The file is lost, or the node has just joined, or its release had no users. The others may have enabled
+        // authentication meanwhile, because a cluster leaves an old format version without waiting for every member.
+        (None, Some(_)) => return Ok(None),
     };
     // Without the file, the next start only has to ask. A cluster that is to be closed has nobody to ask.
     write(vfs, &first).or_else(|error| if is_secure { Err(error) } else { Ok(()) })?;

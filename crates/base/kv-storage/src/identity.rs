@@ -150,7 +150,7 @@ type Locked = (FormatLevel, String, Bytes);
 
 fn format(identity: &Identity) -> Vec<u8> {
     let mut out = vec![0; HEADER_BYTES];
-    let version = if identity.lock > FormatLevel::FIRST {
+    let version = if identity.lock > FormatLevel::default() {
         let release = env!("CARGO_PKG_VERSION").to_owned();
         let locked: Locked = (identity.lock, release, codec::encode(identity).into());
         codec::encode_into(&locked, &mut out);

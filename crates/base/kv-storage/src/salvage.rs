@@ -182,6 +182,10 @@ impl Salvage {
                 let (earlier, moment) = (Script::default(), Some(self.at.into()));
                 (shard, Query::Run(Run { key, earlier, ops: vec![*op], moment }.into()))
             }
+            ClientRequest::Inspect { shard, inspection, .. } => {
+                let keys = inspection.keys().into();
+                (shard, Query::Inspect(inspection, keys))
+            }
             ClientRequest::Eventual(request) => {
                 return self.answer_eventual(*request).unwrap_or_else(|it| *it);
             }
@@ -202,10 +206,16 @@ impl Salvage {
             ClientRequest::ReadMany { .. } => {
                 ClientReply::ReadMany(kv_types::read::Lookups { at: self.at, results: Vec::new() })
             }
-            ClientRequest::Access => ClientReply::Access(
-                AccessView { access: Arc::clone(&self.access), caller: None, behind: Vec::new() }
-                    .into(),
-            ),
+            ClientRequest::Access => {
+                let view = AccessView {
+                    access: Arc::clone(&self.access),
+                    caller: None,
+                    behind: Vec::new(),
+                };
+                let mut reply = ClientReply::Access(view.into());
+                reply.add_access_extras();
+                reply
+            }
             ClientRequest::Schema => ClientReply::Schema(
                 SchemaView { schema: Arc::clone(&self.schema), ..SchemaView::default() }.into(),
             ),

@@ -386,7 +386,7 @@ fn begin(vfs: &dyn Vfs, options: &OpenOptions) -> Result<Identity, OpenError> {
         map: None,
         life: 0,
         repair: None,
-        lock: FormatLevel::FIRST,
+        lock: FormatLevel::default(),
     };
     identity::write(vfs, &identity).map_err(IdentityError::from)?;
     Ok(identity)

@@ -71,8 +71,6 @@ pub struct Description {
     pub attached_at: Option<Timestamp>,
     /// True if that mark lasts through updates.
     pub is_sticky: bool,
-    /// True if its shard has a format version with such marks.
-    pub supports_marks: bool,
 }
 
 impl Description {
@@ -93,7 +91,6 @@ pub fn description(output: &Output) -> Option<Description> {
         has_expiring_fields: has_expiring_fields == 1,
         attached_at: numbers.get(4).filter(|at| **at != 0).map(|at| Timestamp(at.cast_unsigned())),
         is_sticky: numbers.get(5) == Some(&1),
-        supports_marks: numbers.len() > 4,
     })
 }
 

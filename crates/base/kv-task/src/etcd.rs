@@ -8,7 +8,6 @@ use kv_types::etcd::{
     Write,
 };
 use kv_types::id::{KeyspaceId, ShardId, Timestamp};
-use kv_types::level::FormatLevel;
 use kv_types::op::{Expect, Found, Key, KeyRange, PageLimit, Row, Value, WriteOp, WriteResult};
 use kv_types::read::Inspection;
 use kv_types::values::{Done, ErrorKind, Output};
@@ -32,11 +31,6 @@ pub struct Home {
     pub keyspace: KeyspaceId,
     /// The number of shards.
     pub shard_count: u32,
-}
-
-/// Returns whether the cluster's format version has these calls.
-pub async fn is_supported<S: Store>(store: &S) -> Result<bool, S::Error> {
-    Ok(answer::levels(store.call(Call::Levels).await?).level >= FormatLevel::ETCD_HISTORY)
 }
 
 /// The markers of all keyspaces that the API has ever served. Reading them needs permission on `system`.

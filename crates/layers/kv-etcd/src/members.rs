@@ -10,7 +10,7 @@ use kv_watch::Leases;
 
 use crate::VERSION;
 use crate::messages::{Member, MemberListResponse, ResponseHeader, StatusResponse};
-use crate::session::{Etcd, TERM, check_level};
+use crate::session::{Etcd, TERM};
 use crate::status::{Result, Status};
 
 fn url_key(keyspace: KeyspaceId, incarnation: Incarnation) -> Key {
@@ -26,7 +26,6 @@ pub async fn publish<S: Store + 'static>(store: &S, incarnation: Incarnation, ur
 
 /// The members that have published a URL. Clients ask before they log in, so this reveals only addresses.
 pub async fn list<S: Store>(store: &S, member_id: u64) -> Result<MemberListResponse> {
-    check_level(store).await?;
     published(store, member_id).await
 }
 

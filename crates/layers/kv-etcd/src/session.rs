@@ -13,7 +13,6 @@ use kv_types::etcd::{Applied, Failure, Op, key_range};
 use kv_types::feed::Feed;
 use kv_types::id::KeyspaceId;
 use kv_types::keyspace::{Catalog, Keyspace, KeyspaceChange, Setting};
-use kv_types::level::FormatLevel;
 use kv_types::op::{Key, KeyRange};
 use kv_types::revision::{self, KEYSPACE};
 use kv_types::time::Instant;
@@ -79,7 +78,6 @@ impl<S: Store + 'static> Etcd<S> {
         memory: Memory,
         limits: Limits,
     ) -> Result<Arc<Self>> {
-        check_level(&store).await?;
         let system: KeyspaceId = Leases::open(store.clone()).await?.system;
         let keyspace: KeyspaceId = open_keyspace(&store, system).await?;
         let map: ClusterMap = answer::map(store.call(Call::Map).await?).map;
@@ -190,15 +188,6 @@ impl<S: Store + 'static> Etcd<S> {
         }
         Ok(())
     }
-}
-
-pub(crate) async fn check_level<S: Store>(store: &S) -> Result {
-    if answer::levels(store.call(Call::Levels).await?).level < FormatLevel::ETCD {
-        let text: &str =
-            "the etcd API needs format version 3; upgrade all nodes, then run 'kv cluster upgrade'";
-        return Err(Status::new(Code::UNAVAILABLE, text));
-    }
-    Ok(())
 }
 
 async fn open_keyspace<S: Store>(store: &S, system: KeyspaceId) -> Result<KeyspaceId> {

@@ -434,7 +434,7 @@ impl Cx {
                     };
                     return Ok(results.into_iter().map(string).collect());
                 }
-                // The node may be of an earlier release. Any other cause shows again for each key.
+                // The cause shows again for the key that it concerns.
                 Err(CallError::Refused(_)) => {}
                 Err(error) => return Err(error.into()),
             }
@@ -512,16 +512,11 @@ impl Cx {
         result.map_err(|error| value_error(&error).map_or_else(|| error.into(), Error::Value))
     }
 
-    /// Asks a shard a question as of the snapshot. None if its node is of an earlier release, or the answer is unknown
-    /// or too large, and in a transaction, whose own writes and locks the shard would ignore.
+    /// Asks a shard a question as of the snapshot. None if the answer is unknown or too large, and in a
+    /// transaction, whose own writes and locks the shard would ignore.
     pub(crate) async fn inspect(&self, shard: ShardId, inspection: Inspection) -> Result<Output> {
         let Scope::At(at) = self.scope else { return Ok(Output::None) };
         match self.alone(Call::Inspect(shard, at, inspection.into())).await.and_then(output_of) {
-            Err(Error::Call(error))
-                if matches!(*error, CallError::Refused(Refusal::InvalidStep { .. })) =>
-            {
-                Ok(Output::None)
-            }
             Err(error) if pages::is_too_large(&error) => Ok(Output::None),
             result => result,
         }

@@ -91,7 +91,7 @@ pub async fn survey<S: Store>(
     shape: &Shape,
     keys_max: u64,
 ) -> Result<Survey, S::Error> {
-    // The raw values are judged here, because nodes of 0.3.0 cannot tell an unreadable value from a missing one.
+    // The raw values are judged here, so that one of them can serve as an example.
     let as_text =
         |column: &Column| Input::Column(Column { kind: ColumnType::Text, ..column.clone() });
     let inputs: Vec<Input> = match shape.source {

@@ -4,7 +4,6 @@
 //! express it, and never otherwise, or they would read other values and ignore its constraints.
 
 use kv_types::index::{Column, ColumnType, Shape, Source, WORD_BYTES_MAX, json};
-use kv_types::level::FormatLevel;
 use kv_types::program::{Expr, Function, Input, Step};
 
 use crate::error::{Flaw, Mistake, flaw, quoted};
@@ -271,10 +270,11 @@ impl Table {
         Some(steps)
     }
 
-    /// Returns the format version that the table requires, or `None` if release 0.3.0 can use it.
-    pub fn required_level(&self) -> Option<FormatLevel> {
-        let is_new = |column: &TableColumn| column.is_required || column.kind != column.kind.base();
-        self.columns[1..].iter().any(is_new).then_some(FormatLevel::JSON_V2)
+    /// Returns whether the columns show that the table has the v2 rules.
+    fn has_v2_columns(&self) -> bool {
+        self.columns[1..]
+            .iter()
+            .any(|column| column.is_required || column.kind != column.kind.base())
     }
 
     pub(crate) fn source_name(&self) -> &'static str {
@@ -303,11 +303,11 @@ impl Table {
     /// The statement that is stored. All names are quoted, so the keywords of later releases do not break it.
     pub(crate) fn definition(&self) -> String {
         let (name, prefix) = (quote(&self.name, "\""), quote(&self.prefix, "'"));
-        let (source, comment): (&str, &str) = match (self.is_json(), self.required_level()) {
+        let (source, comment): (&str, &str) = match (self.is_json(), self.has_v2_columns()) {
             (false, _) => (" ON HASH", ""),
             // Leaving out the default is new syntax, and so selects the new rules.
-            (true, Some(_)) => ("", ""),
-            (true, None) => (" ON JSON", if self.has_v2_rules { V2_COMMENT } else { "" }),
+            (true, true) => ("", ""),
+            (true, false) => (" ON JSON", if self.has_v2_rules { V2_COMMENT } else { "" }),
         };
         format!("CREATE TABLE {name} ({}){source} PREFIX {prefix}{comment}", self.column_list("\""))
     }

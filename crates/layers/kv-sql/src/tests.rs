@@ -199,7 +199,7 @@ fn definition_is_stored_in_the_old_syntax_exactly_if_that_expresses_it() {
     // The new keywords remain valid as names.
     let old =
         "CREATE TABLE t (primary INT, unique INT, glob INT, current_date INT) ON JSON PREFIX ''";
-    assert_eq!(table(old).required_level(), None);
+    assert_eq!(table(old).columns[1].name, "primary");
 }
 
 #[test]

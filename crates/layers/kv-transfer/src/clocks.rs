@@ -6,11 +6,9 @@
 use kv_router::{Call, CallError};
 use kv_task::{Store, StoreError as _, catalog};
 use kv_types::id::Timestamp;
-use kv_types::level::FormatLevel;
 use kv_types::planted;
 use kv_types::wire::AdminRequest;
 
-use crate::cluster::has_level;
 use crate::moment;
 use crate::record::{Item, Record};
 
@@ -72,9 +70,7 @@ pub async fn advance_time<S: Store>(
     force: bool,
 ) -> Result<bool, S::Error> {
     planted!(RestoreDoesNotAdvance, return Ok(true));
-    if !has_level(store, FormatLevel::TIME_STEPS).await? {
-        return Ok(false);
-    }
+
     match store.call(Call::Admin(AdminRequest::AdvanceTime { past, force })).await {
         Ok(_) => Ok(true),
         Err(error) => match error.call_error() {

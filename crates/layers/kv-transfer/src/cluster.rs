@@ -5,13 +5,12 @@ use std::vec;
 
 use kv_router::{Answer, Call, CallError};
 use kv_task::{
-    Attempts, Handle, Store, StoreError, Transaction, answer, catalog, join_all, mismatch, transact,
+    Attempts, Handle, StoreError, Transaction, answer, catalog, join_all, mismatch, transact,
 };
 use kv_types::codec;
 use kv_types::eventual::{Action, Reply, Subject};
 use kv_types::id::{KeyspaceId, ShardId, Timestamp};
 use kv_types::index::SchemaView;
-use kv_types::level::FormatLevel;
 use kv_types::op::{Direction, Key, KeyRange, PageLimit, Row};
 use kv_types::read::Inspection;
 use kv_types::values::{KeyOp, Op, Output};
@@ -89,7 +88,7 @@ impl<S: Handle> Cluster<S> {
     }
 
     pub(crate) async fn schema(&self) -> Result<SchemaView, S::Error> {
-        Ok(if_known(kv_index::schema(&self.store).await)?.unwrap_or_default())
+        kv_index::schema(&self.store).await
     }
 
     /// Runs an operation. An eventual keyspace has only the present, whatever `at` says.
@@ -112,25 +111,24 @@ impl<S: Handle> Cluster<S> {
         }
     }
 
-    /// Asks one shard about a snapshot. Returns none if its leader is too old to know the question.
+    /// Asks one shard about a snapshot.
     pub(crate) async fn inspect(
         &self,
         shard: ShardId,
         at: Timestamp,
         inspection: Inspection,
-    ) -> Result<Option<Output>, S::Error> {
-        let answer = if_known(self.store.call(Call::Inspect(shard, at, inspection.into())).await)?;
-        answer.map(output).transpose()
+    ) -> Result<Output, S::Error> {
+        self.store.call(Call::Inspect(shard, at, inspection.into())).await.and_then(output)
     }
 
-    /// The same for an answer that is encoded, and also none if there is no such answer.
+    /// The same for an answer that is encoded, which is none if the shard has no such answer.
     pub(crate) async fn inspect_as<T: DeserializeOwned>(
         &self,
         shard: ShardId,
         at: Timestamp,
         inspection: Inspection,
     ) -> Result<Option<T>, S::Error> {
-        let Some(Output::Bytes(encoded)) = self.inspect(shard, at, inspection).await? else {
+        let Output::Bytes(encoded) = self.inspect(shard, at, inspection).await? else {
             return Ok(None);
         };
         Ok(codec::decode(&encoded).ok())
@@ -163,19 +161,6 @@ impl<S: Handle> Cluster<S> {
 
 pub(crate) fn output<E: StoreError>(answer: Answer) -> Result<Output, E> {
     Ok(answer::done(answer).result?)
-}
-
-/// The answer; none if the cluster is of an earlier release, which lacks the question and its subject.
-pub(crate) fn if_known<T, E: StoreError>(result: Result<T, E>) -> Result<Option<T>, E> {
-    match result.as_ref().err().and_then(E::call_error) {
-        Some(CallError::Refused(Refusal::InvalidStep { .. })) => Ok(None),
-        _ => result.map(Some),
-    }
-}
-
-pub(crate) async fn has_level<S: Store>(store: &S, needed: FormatLevel) -> Result<bool, S::Error> {
-    let levels = if_known(store.call(Call::Levels).await)?.map(answer::levels);
-    Ok(levels.is_some_and(|levels| levels.level >= needed))
 }
 
 /// Works on up to `count` items at a time, and begins no further one after a failure.

@@ -7,12 +7,11 @@ use kv_task::{Handle, catalog};
 use kv_types::access::UserId;
 use kv_types::etcd::{Attached, Op, Query, Status};
 use kv_types::id::{KeyspaceId, Timestamp};
-use kv_types::level::FormatLevel;
 use kv_types::op::Key;
 use kv_types::values::ErrorKind;
 use kv_types::{planted, revision};
 
-use crate::cluster::{Cluster, has_level};
+use crate::cluster::Cluster;
 use crate::file::Header;
 use crate::mutants::Mutant;
 
@@ -21,10 +20,8 @@ async fn home<S: Handle>(
     keyspace: Option<KeyspaceId>,
 ) -> Result<Option<Home>, S::Error> {
     match keyspace.filter(|id| !id.is_eventual()) {
-        Some(id) if has_level(store, FormatLevel::ETCD_HISTORY).await? => {
-            Home::find(store, id).await.map(Some)
-        }
-        Some(_) | None => Ok(None),
+        Some(id) => Home::find(store, id).await.map(Some),
+        None => Ok(None),
     }
 }
 
@@ -67,14 +64,13 @@ pub(crate) async fn prepare<S: Handle>(
 
 /// Ends a restore: all keys have new revisions, so clients must list them again rather than resume their watches.
 /// The source had `known` at `at`, or no more than this cluster has now.
-/// Returns false if the cluster's format version keeps the compaction elsewhere.
 pub(crate) async fn finish<S: Handle>(
     cluster: &Cluster<S>,
     keyspace: KeyspaceId,
     (known, at): (i64, Timestamp),
-) -> Result<bool, S::Error> {
+) -> Result<(), S::Error> {
     let store: &S = &cluster.store;
-    let Some(home) = home(store, Some(keyspace)).await? else { return Ok(false) };
+    let Some(home) = home(store, Some(keyspace)).await? else { return Ok(()) };
     // Clients may have seen revisions of the source that no backup has. Each took a timestamp, which bounds them.
     let mut margin: i64 =
         (revision::of(catalog::timestamp(store).await?) - revision::of(at)).max(0);
@@ -87,5 +83,5 @@ pub(crate) async fn finish<S: Handle>(
     let failed =
         |_| ErrorKind::Invalid.because(format!("cannot continue etcd revisions at {first}"));
     home.write(store, UserId::ANONYMOUS, op).await?.map_err(failed)?;
-    Ok(true)
+    Ok(())
 }

@@ -31,7 +31,6 @@ use kv_types::feed::Feed;
 use kv_types::id::{ClusterId, KeyspaceId, Timestamp};
 use kv_types::index::Shape;
 use kv_types::keyspace::Setting;
-use kv_types::level::FormatLevel;
 use kv_types::op::Key;
 use kv_types::revision;
 use kv_types::values::Patch;
@@ -98,7 +97,11 @@ impl SchemaItem {
     /// The first version of the file format that can hold this item.
     fn version(&self) -> u32 {
         match self {
-            Self::Index { shape, .. } if shape.level() >= FormatLevel::JSON_V2 => 3,
+            Self::Index { shape, .. }
+                if shape.columns.iter().any(|it| it.kind.reads_booleans()) =>
+            {
+                3
+            }
             Self::AccessExtras(_) => 3,
             Self::Lag(_) => 4,
             Self::Index { .. } | Self::Access(_) | Self::Feed(..) => 2,

@@ -3,13 +3,13 @@
 //! A restore never changes a user or role that already exists, and a restore of one keyspace adds none. Either can lock
 //! applications out, or expose the restored data, so the operator is told beforehand.
 
-use kv_router::{Answer, Call};
+use kv_router::Call;
 use kv_task::{Handle, answer, catalog};
 use kv_types::access::{ALL_KEYSPACES, ANONYMOUS, Access, Grant, Login, Right, User};
 use kv_types::id::KeyspaceId;
 use kv_types::op::KeyRange;
 
-use crate::cluster::{Cluster, Sizes, if_known};
+use crate::cluster::{Cluster, Sizes};
 use crate::{Error, Header, Plan};
 
 /// The differences, as sentences.
@@ -48,29 +48,22 @@ impl PermissionChanges {
     ) -> Result<Self, Error<S::Error>> {
         let mut changes = Self::default();
         let Some(saved) = header.access() else { return Ok(changes) };
-        let current: Access = match if_known(store.call(Call::Access).await)? {
-            Some(Answer::Access(view)) => {
-                let caller = view.caller.as_ref().and_then(|name| view.access.named(name));
-                if caller.is_some_and(|(user, _)| {
-                    !view.access.is_admin(Login { user, credential: Login::NO_SECRET })
-                }) {
-                    if plan.users.is_some() {
-                        let what: &str =
-                            "restoring users and roles requires admin access to all keyspaces";
-                        let next: &str =
-                            "Log in as an administrator, or restore one keyspace with --only.";
-                        return Err(Error::Refused(what.into(), Some(next.into())));
-                    }
-                    changes.other.push(
-                        "permissions were not compared with the backup: that requires admin".into(),
-                    );
-                    return Ok(changes);
-                }
-                Access::clone(&view.access)
+        let view = answer::access(store.call(Call::Access).await?);
+        let caller = view.caller.as_ref().and_then(|name| view.access.named(name));
+        if caller.is_some_and(|(user, _)| {
+            !view.access.is_admin(Login { user, credential: Login::NO_SECRET })
+        }) {
+            if plan.users.is_some() {
+                let what: &str = "restoring users and roles requires admin access to all keyspaces";
+                let next: &str = "Log in as an administrator, or restore one keyspace with --only.";
+                return Err(Error::Refused(what.into(), Some(next.into())));
             }
-            // The cluster is too old to have users.
-            _ => Access::first(true),
-        };
+            changes
+                .other
+                .push("permissions were not compared with the backup: that requires admin".into());
+            return Ok(changes);
+        }
+        let current: Access = Access::clone(&view.access);
         let is_source = answer::map(store.call(Call::Map).await?).map.cluster == header.cluster;
         let catalog = catalog::keyspaces(store).await?.catalog;
         for old in &header.keyspaces {

@@ -9,19 +9,13 @@ use kv_task::{Handle, StoreError as _, answer, catalog};
 use kv_types::keyspace::{
     Catalog, DEFAULT_NAME, KeyspaceChange, RESTORE_NAME, SYSTEM_NAMES, Setting,
 };
-use kv_types::level::FormatLevel;
 use kv_types::values::ErrorKind;
 
 use crate::Error;
-use crate::cluster::has_level;
 use crate::file::Space;
 
 /// The seal of the session that sends it.
 pub(crate) const SEAL: Setting = Setting::Sealed(Some(0));
-
-pub(crate) async fn is_supported<S: Handle>(store: &S) -> Result<bool, S::Error> {
-    has_level(store, FormatLevel::SEALS).await
-}
 
 /// Returns whether clients cannot have written to a keyspace. The internal ones have no seal of their own.
 pub(crate) fn is_closed(catalog: &Catalog, name: &str) -> bool {
@@ -45,7 +39,7 @@ pub async fn sealed_keyspaces<S: Handle>(store: &S) -> Result<Vec<String>, S::Er
 
 /// Seals those of the keyspaces that exist, and returns when all shards follow.
 pub(crate) async fn seal<S: Handle>(store: &S, names: &[&str]) -> Result<(), Error<S::Error>> {
-    if names.is_empty() || !is_supported(store).await? {
+    if names.is_empty() {
         return Ok(());
     }
     let catalog: Catalog = catalog::keyspaces(store).await?.catalog;

@@ -4,9 +4,9 @@ use std::io::Write;
 use std::mem;
 use std::path::Path;
 
-use kv_router::{Answer, Call, CallError};
+use kv_router::{Call, CallError};
 use kv_task::catalog::{self, Hold};
-use kv_task::{Handle, StoreError as _};
+use kv_task::{Handle, StoreError as _, answer};
 use kv_types::access::Access;
 use kv_types::id::{ClusterId, KeyspaceId, Timestamp};
 use kv_types::index::{Index, SchemaView, Shape};
@@ -18,7 +18,7 @@ use kv_types::wire::Refusal;
 
 use crate::Error;
 use crate::chain::Chain;
-use crate::cluster::{Cluster, if_known};
+use crate::cluster::Cluster;
 use crate::file::{Entry, Files, Flaw, Header, SchemaItem, Space, Tally, Writer};
 use crate::leased::Omitted;
 use crate::value::{AHEAD_KEYS, Value};
@@ -117,9 +117,8 @@ pub(crate) async fn describe<S: Handle>(
     schema.retain(|item| {
         later.contains(item) && !matches!(item, SchemaItem::Feed(id, _) if !is_saved(id))
     });
-    if let Some(Answer::Access(view)) = if_known(cluster.store.call(Call::Access).await)?
-        && view.access.version > 0
-    {
+    let view = answer::access(cluster.store.call(Call::Access).await?);
+    if view.access.version > 0 {
         schema.push(SchemaItem::Access(Access::clone(&view.access).into()));
         schema.extend(view.access.extras().cloned().map(SchemaItem::AccessExtras));
     }

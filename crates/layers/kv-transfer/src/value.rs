@@ -127,15 +127,14 @@ impl<S: Handle> Value<'_, S> {
         Ok(answer::map(self.cluster.store.call(Call::Map).await?).map.shard_count())
     }
 
-    /// The results of the first reads, on keys of this value's keyspace. Nodes before 0.5.0 give none.
+    /// The results of the first reads, on keys of this value's keyspace.
     async fn read_many(
         &self,
         shard: ShardId,
         reads: Vec<(Bytes, Op)>,
     ) -> Result<Vec<Output>, S::Error> {
         let inspection = Inspection::Elements(self.key.keyspace, reads);
-        let Some(Output::Values(results)) =
-            self.cluster.inspect(shard, self.at, inspection).await?
+        let Output::Values(results) = self.cluster.inspect(shard, self.at, inspection).await?
         else {
             return Ok(Vec::new());
         };

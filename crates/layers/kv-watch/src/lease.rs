@@ -301,16 +301,12 @@ impl<S: Store + 'static> Leases<S> {
         key: &Key,
         is_sticky: bool,
     ) -> Result<(), S::Error> {
-        let Some(description) = self.describe_locked(txn, key).await? else { return Ok(()) };
-        if description.supports_marks {
+        if self.describe_locked(txn, key).await?.is_some() {
             let ops = vec![Op::Key(KeyOp::Attach { is_sticky })];
             self.output(Call::Txn { txn, op: TxnOp::Run { key: key.clone(), ops } }).await?;
             let row =
                 TxnOp::Put { key: self.own(id.row(key)), value: Value::string(lease::MARKED) };
             self.step(txn, row).await?;
-        } else if is_sticky {
-            let text = "a sticky lease requires format version 4; run 'kv cluster upgrade'";
-            return Err(ErrorKind::Invalid.because(text).into());
         }
         Ok(())
     }

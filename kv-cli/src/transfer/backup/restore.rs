@@ -56,7 +56,6 @@ pub(crate) fn restore(
     check_permissions(&permissions, job.plan())?;
     job.is_admin = permissions.check_keyspace(Right::Admin, lease::KEYSPACE).is_ok();
     job.may_define_default_tables = permissions.check_keyspace(Right::Admin, DEFAULT_NAME).is_ok();
-    await_first_upgrade(session);
     client.wait(job.load()).map_err(|error| explain(error, job.has_written(), args, &stages))?;
     let unfinished = |error| explain(error, true, args, &stages);
     if args.follow {
@@ -210,18 +209,6 @@ fn report(
         answer["permission_changes"] = differences.into();
     }
     session.style.print(&text, &answer, out)
-}
-
-/// A cluster reaches its format version a moment after it has formed, and a restore often starts just then.
-fn await_first_upgrade(session: &Session) {
-    for attempt in 0..100 {
-        match session.client.levels() {
-            Ok(levels) if levels.is_rising || (levels.level.0 == 0 && attempt < 30) => {
-                std::thread::sleep(std::time::Duration::from_millis(100))
-            }
-            _ => return,
-        }
-    }
 }
 
 /// Checks that the user may write each keyspace, and create it or change its settings.

@@ -17,7 +17,6 @@ use kv_client::sql::{RowValue, Table, TableColumn};
 use kv_transfer::record::{Item, Record, check_sizes, quoted};
 use kv_types::access::Right;
 use kv_types::keyspace::DEFAULT_NAME;
-use kv_types::level::FormatLevel;
 use serde_json::{Value as Json, json};
 
 use self::cells::{Cell, Decimal, Inference, number_hint, type_name};
@@ -28,7 +27,7 @@ use crate::args::ImportArgs;
 use crate::failure::Failure;
 use crate::format::Format;
 use crate::output::warn;
-use crate::preflight::{Permissions, supports_data_types};
+use crate::preflight::Permissions;
 use crate::session::Session;
 use crate::{notation, progress};
 
@@ -58,17 +57,10 @@ impl TableImport {
         file: &File,
         is_online: bool,
     ) -> Result<Self, Failure> {
-        let has_tables: bool = is_online && supports_data_types(session)?;
         let tables: Vec<Table> =
-            if has_tables { session.client.sql().tables()? } else { Vec::new() };
+            if is_online { session.client.sql().tables()? } else { Vec::new() };
         let existing: Option<Table> =
             tables.into_iter().find(|table| table.name.eq_ignore_ascii_case(name));
-        if is_online && existing.is_none() && session.client.levels()?.level < FormatLevel::JSON_V2
-        {
-            let what =
-                "creating its table requires format version 3 (level 3); run 'kv cluster upgrade'";
-            return Err(mistake(args, what));
-        }
         if is_online && existing.is_none() {
             let view = session.client.keyspaces()?;
             let keyspace = view.catalog.get(session.client.keyspace_id());

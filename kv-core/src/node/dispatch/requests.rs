@@ -145,19 +145,10 @@ impl Node {
                 self.replica_reads.start(&mut self.core, shard, handle, key, level)?;
             }
             ClientRequest::Timestamp => self.core.want_timestamp(handle)?,
-            ClientRequest::Txn { shard, epoch, txn, age, grant, step } => {
-                let place = TxnPlace::new(shard, epoch, txn, age, grant);
-                self.transactions.on_step(&mut self.core, handle, place, step);
-            }
-            ClientRequest::TxnUntil { shard, epoch, txn, age, grant, step, until } => {
-                let place =
-                    TxnPlace { until: Some(until), ..TxnPlace::new(shard, epoch, txn, age, grant) };
-                self.transactions.on_step(&mut self.core, handle, place, *step);
-            }
-            ClientRequest::TxnChecked { shard, epoch, txn, age, grant, step, until, checked } => {
-                let place =
-                    TxnPlace { until, checked, ..TxnPlace::new(shard, epoch, txn, age, grant) };
-                self.transactions.on_step(&mut self.core, handle, place, *step);
+            ClientRequest::Txn { .. }
+            | ClientRequest::TxnUntil { .. }
+            | ClientRequest::TxnChecked { .. } => {
+                unreachable!("requests are normalized on arrival")
             }
             ClientRequest::TxnWith(with) => {
                 let place = TxnPlace::from(&*with);

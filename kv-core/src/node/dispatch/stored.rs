@@ -4,9 +4,9 @@ use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
 use crate::id::{LogId, LogIndex, RequestHandle, ShardId, Timestamp};
-use crate::level::Level;
+use crate::level::FormatLevel;
 use crate::machine::Answer;
-use crate::node::members::{admin, formation, handover, map, upgrade};
+use crate::node::members::{admin, formation, handover, map};
 use crate::node::reads::at_leader;
 use crate::node::reads::at_replica::ServedQuery;
 use crate::node::repair::divergence;
@@ -69,7 +69,6 @@ impl Node {
             StorageReply::IdentityStored { lock } => {
                 self.upgrade.lock = lock;
                 if formation::on_identity_stored(&mut self.core) {
-                    upgrade::on_formed(&mut self.core);
                     self.start_replicas(BTreeMap::new());
                     self.core.outbox.push(Output::Event(Event::Joined));
                 }
@@ -84,7 +83,7 @@ impl Node {
             StorageReply::SnapshotInstalled { id, mut state } => {
                 // A new map can remove the replica itself.
                 state.map.take().into_iter().for_each(|map| self.learn_map(map));
-                let level: Level = state.level;
+                let level: FormatLevel = state.level;
                 if self.snapshots.on_installed(&mut self.core, id, state)
                     && id.shard == ShardId::META
                 {

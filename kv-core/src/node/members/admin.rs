@@ -13,7 +13,7 @@ use super::{handover, zones};
 use crate::availability::{replicas_given_up, risk_of};
 use crate::cluster::{ClusterMap, MEMBERS_MAX};
 use crate::id::{Address, Incarnation, NodeId, ShardId};
-use crate::level::Level;
+use crate::level::FormatLevel;
 use crate::machine::plan::Change;
 use crate::machine::{Command, MetaCommand, plan};
 use crate::node::shared::Core;
@@ -47,9 +47,10 @@ pub(crate) fn on_request(
     request: AdminRequest,
 ) -> Option<ClientReply> {
     let proposed = match request {
-        AdminRequest::AddNode { incarnation, address } => {
-            add_member(core, upgrade, reply_to, incarnation, address, Level::FIRST)
-        }
+        // It does not say which levels the node knows.
+        AdminRequest::AddNode { .. } => Err(Refusal::InvalidStep {
+            reason: "use 'kv cluster add-node' or --join; nothing was changed".into(),
+        }),
         AdminRequest::RemoveNode { id, force } => check_members(core, Change::Remove { id }, force)
             .and_then(|()| {
                 propose_leaving(core, reply_to, MetaCommand::RemoveMember { id }, id, force)
@@ -84,32 +85,22 @@ pub(crate) fn add_member(
     reply_to: ReplyTo,
     incarnation: Incarnation,
     address: Address,
-    newest: Level,
+    newest: FormatLevel,
 ) -> Result<(), Refusal> {
     check_size("address", address.0.len(), ADDRESS_BYTES_MAX)?;
-    upgrade.check_joining(newest)?;
-    wish_for_copies(core)?;
+    upgrade.check_joining(core, newest)?;
+    wish_for_copies(core);
     propose_members(core, reply_to, MetaCommand::AddMember { incarnation, address })
 }
 
 /// As meta leader of a cluster of one node that is about to grow: makes it keep copies. From
 /// then on only an operator changes their number.
-fn wish_for_copies(core: &mut Core) -> Result<(), Refusal> {
-    let has_level = core.replicas.get(&ShardId::META).is_some_and(|it| it.level >= Level(1));
-    let is_alone = |map: &ClusterMap| map.replica_count == 1 && map.members.len() == 1;
-    if !core.map.as_ref().is_some_and(is_alone) {
-        return Ok(());
-    }
-    // A new cluster is about to reach that level. A node that joined before would leave it with a single copy.
-    if !has_level && core.now < core.young_until {
-        return Err(Refusal::NotReady);
-    }
-    if has_level {
+fn wish_for_copies(core: &mut Core) {
+    if core.map.as_ref().is_some_and(|map| map.replica_count == 1 && map.members.len() == 1) {
         let command = Command::Meta(MetaCommand::SetReplicas { count: COPIES });
         // If this is no longer the leader, the next request fails as well, and is repeated.
         let _ = core.propose_holding(ShardId::META, None, &command, Hold::Nothing);
     }
-    Ok(())
 }
 
 /// Proposes a change by which `node` leaves. If it is away, force gives up its cells.
@@ -209,7 +200,7 @@ pub(crate) fn reply_to_applied(core: &Core, upgrade: &Upgrade, outcome: Outcome)
             let cluster = core.identity.cluster.clone();
             match cluster {
                 Some(cluster) => {
-                    let level = upgrade.level_to_join();
+                    let level = upgrade.level_to_join(core);
                     ClientReply::MemberAdded(Added { id, cluster, map, level }.into())
                 }
                 None => ClientReply::Refused(Refusal::NotReady),

@@ -25,7 +25,6 @@ use core::time::Duration;
 
 use super::spreading::Spreading;
 use crate::id::{NodeId, ShardId};
-use crate::level::Level;
 use crate::node::shared::Core;
 use crate::node::shared::leadership::Given;
 use crate::node::shared::link::Link;
@@ -159,9 +158,7 @@ fn place_of(core: &Core, shard: ShardId, is_spread: bool) -> Option<NodeId> {
         return None;
     }
     let preferred: Option<NodeId> = map.entry(shard)?.leader;
-    if replica.level < Level::LEADERS_TOGETHER {
-        return preferred;
-    }
+
     let center: NodeId = if core.is_meta_leader() { core.config.id } else { core.meta_leader()? };
     if shard == ShardId::META && !core.zones().is_preferred(center) {
         planted!(PreferredZoneIgnored, return None);

@@ -178,7 +178,7 @@ impl Copies {
             self.on_verdict(core, frame.from, run.nonce, *verdict);
             return false;
         }
-        // An earlier release has no stamps.
+        // A node that cannot write its `RUNS` file sends no stamps.
         let counts: bool = match frame.messages.last() {
             Some(PeerMessage::Run(stamp)) => self.on_stamp(core, frame.from, stamp),
             Some(_) | None => true,

@@ -1,19 +1,24 @@
-//! Raising the cluster to the forms of a later release ([`level`](crate::level)).
+//! Finalizing an upgrade: raising the [level](crate::level) of the cluster.
 //!
 //! The leader of the meta group does it when an operator asks, in two steps:
 //!
-//! 1. Every member makes it durable that its data directory has a lock, and says so. A member that
-//!    is down, or whose program does not know the level, holds this up.
+//! 1. Every member *locks* its data directory, so that no release can open it that does not know the level, and says
+//!    so. A member that is down, or whose program does not know the level, holds this up.
 //! 2. An entry raises the meta group. Its leader tells all nodes, and the leader of each shard then
 //!    writes such an entry into the shard's log.
 //!
-//! Before the first step any node can go back to the earlier release, and nothing new is written.
+//! Before the first step any node can be downgraded, and nothing new is written.
 //! If the leader changes between the two steps, the next one goes on: its own directory is locked.
 //! A node that joins from the first step on must know the level, and is locked from the beginning.
 //!
-//! A new cluster raises itself, to the newest level that all founders know.
+//! Two cases need no such round, because every node that can take part is known to support the level. There the first
+//! entry of each term raises the group, so a majority is enough, and everything that the leader proposes follows it:
 //!
-//! From level 1 on the meta leader also writes the addresses of members that have moved into the log.
+//! - Data below [`FormatLevel::OLDEST`]. A program that does not know that level cannot connect. A node locks its directory
+//!   only when it learns of the raise, so one that was upgraded alone by mistake can be downgraded.
+//! - A new cluster, whose founders agree on the level while they [form](super::formation) it.
+//!
+//! The meta leader also writes the addresses of members that have moved into the log.
 
 use alloc::format;
 use alloc::string::ToString as _;
@@ -22,12 +27,12 @@ use core::time::Duration;
 
 use crate::cluster::ClusterMap;
 use crate::id::{Address, LogIndex, NodeId, ShardId};
-use crate::level::Level;
+use crate::level::FormatLevel;
 use crate::machine::{Command, MetaCommand};
 use crate::node::shared::Core;
 use crate::node::shared::waiting::Hold;
 use crate::node::{Event, Output};
-use crate::storage::{Recovered, StorageRequest};
+use crate::storage::StorageRequest;
 use crate::tables::SortedMap;
 use crate::time::Instant;
 use crate::wire::{
@@ -40,16 +45,12 @@ const TELL_PAUSE: Duration = Duration::from_secs(1);
 const INTEREST: Duration = Duration::from_secs(10);
 /// The age up to which the answer of a member counts.
 const FRESH: Duration = Duration::from_secs(3);
-/// The time for which a cluster counts as new. Later a raise would close the way back of an upgrade.
-const YOUTH: Duration = Duration::from_secs(30);
 
 /// The levels as a node knows them.
 #[derive(Debug, Default)]
 pub(crate) struct Upgrade {
-    /// The level of the cluster.
-    level: Level,
     /// The durable lock of the own data directory.
-    pub(crate) lock: Level,
+    pub(crate) lock: FormatLevel,
     /// As meta leader: the raise that is under way.
     rise: Option<Rise>,
     /// As meta leader: the last answers of the members.
@@ -64,7 +65,7 @@ pub(crate) struct Upgrade {
 /// A raise of the cluster.
 #[derive(Clone, Copy, Debug)]
 struct Rise {
-    to: Level,
+    to: FormatLevel,
     began: Instant,
     /// The last entry of the meta group when the raise began. Once it is applied, the map has all
     /// nodes that were added without a lock.
@@ -72,23 +73,19 @@ struct Rise {
 }
 
 impl Upgrade {
-    /// The levels as a node finds them in its store.
-    pub(crate) fn new(recovered: &Recovered) -> Self {
-        let level = recovered.groups.values().map(|group| group.level).max().unwrap_or_default();
-        Self { level, lock: recovered.identity.lock, ..Self::default() }
+    /// The state of a node whose directory has this lock.
+    pub(crate) fn new(lock: FormatLevel) -> Self {
+        Self { lock, ..Self::default() }
     }
-}
 
-impl Upgrade {
     /// The level for which a node that joins must lock its data directory.
-    pub(super) fn level_to_join(&self) -> Level {
-        let Self { level, lock, rise, .. } = &self;
-        rise.map_or(*level, |rise| rise.to).max(*level).max(*lock)
+    pub(super) fn level_to_join(&self, core: &Core) -> FormatLevel {
+        self.rise.map_or(core.level, |rise| rise.to).max(core.level).max(self.lock)
     }
 
     /// Refuses a node that joins if it does not know the level of the cluster.
-    pub(super) fn check_joining(&self, newest: Level) -> Result<(), Refusal> {
-        let level = self.level_to_join();
+    pub(super) fn check_joining(&self, core: &Core, newest: FormatLevel) -> Result<(), Refusal> {
+        let level = self.level_to_join(core);
         if newest >= level {
             return Ok(());
         }
@@ -116,7 +113,7 @@ impl Upgrade {
         let mut members: Vec<_> = others.chain([own]).collect();
         members.sort_by_key(|(node, _)| *node);
         ClientReply::Levels(Levels {
-            level: self.level,
+            level: core.level,
             newest: core.config.newest,
             is_rising: self.rise.is_some(),
             members,
@@ -132,7 +129,7 @@ impl Upgrade {
 
     fn own_level(&self, core: &Core) -> MemberLevel {
         let behind = core.replicas.values();
-        let behind = behind.filter(|it| it.is_leader() && it.level < self.level).count();
+        let behind = behind.filter(|it| it.is_leader() && it.level < core.level).count();
         MemberLevel {
             software: env!("CARGO_PKG_VERSION").to_string(),
             newest: core.config.newest,
@@ -149,7 +146,7 @@ impl Upgrade {
             return ClientReply::Refused(refusal);
         };
         let (to, last) = (core.config.newest, meta.group.last().index);
-        if self.rise.is_none() && self.level < to {
+        if self.rise.is_none() && core.level < to {
             let knows =
                 |node: &&NodeId| self.fresh_level(core, **node).is_some_and(|it| it.newest >= to);
             let is_early: bool =
@@ -166,7 +163,7 @@ impl Upgrade {
         ClientReply::Admin(AdminReply::Done)
     }
 
-    fn rise_to(&mut self, core: &mut Core, to: Level, last: LogIndex) {
+    fn rise_to(&mut self, core: &mut Core, to: FormatLevel, last: LogIndex) {
         self.rise = Some(Rise { to, began: core.now, last });
         lock_directory(core, to);
         self.told_at = None;
@@ -187,16 +184,11 @@ impl Upgrade {
             None => TELL_PAUSE,
         };
         let is_due = self.told_at.is_none_or(|at| at + pause <= core.now);
-        let is_of_interest = self.interest.is_some_and(|until| core.now < until);
-        let level = self.level;
-        let is_news = level > Level::FIRST
-            || self.rise.is_some()
-            || is_of_interest
-            || core.now < core.young_until;
-        if !is_due || !(is_news || core.config.auto_upgrade) {
+        if !is_due {
             return;
         }
         self.told_at = Some(core.now);
+        let level = core.level;
         let lock = self.rise.map_or(level, |rise| rise.to);
         let nodes: Vec<_> = core.links.keys().copied().collect();
         for node in nodes {
@@ -210,28 +202,17 @@ impl Upgrade {
     fn resume_rise(&mut self, core: &mut Core) {
         let Some(meta) = core.replicas.get(&ShardId::META) else { return };
         let (last, newest) = (meta.group.last().index, core.config.newest);
-        if self.rise.is_some() || self.level >= newest || !meta.knows_its_past() {
+        if self.rise.is_some() || core.level >= newest || !meta.knows_its_past() {
             return;
         }
         let begun = self.lock;
         let knows =
             |node: &NodeId| self.fresh_level(core, *node).is_some_and(|it| it.newest >= newest);
-        if begun > self.level {
+        if begun > core.level {
             self.rise_to(core, begun, last);
         } else if core.config.auto_upgrade && core.links.keys().all(knows) {
             self.rise_to(core, newest, last);
-        } else if let Some(first) = self.first_level(core).filter(|it| *it > self.level) {
-            self.rise_to(core, first, last);
         }
-    }
-
-    /// The level at which the cluster begins; none unless it is new and all members have answered.
-    fn first_level(&self, core: &Core) -> Option<Level> {
-        let own: Level = (core.now < core.young_until)
-            .then_some(core.config.first_level.min(core.config.newest))?;
-        core.links
-            .keys()
-            .try_fold(own, |level, node| Some(level.min(self.fresh_level(core, *node)?.newest)))
     }
 
     /// As meta leader: raises the meta group once every member has locked its directory.
@@ -253,7 +234,7 @@ impl Upgrade {
 
     /// As leader of a shard below the level of the cluster: raises it.
     pub(crate) fn raise_shard(&mut self, core: &mut Core, shard: ShardId) {
-        let level = self.level;
+        let level = core.level;
         let Some(replica) = core.replicas.get(&shard) else { return };
         let term = replica.group.term();
         if replica.level < level
@@ -265,9 +246,10 @@ impl Upgrade {
         }
     }
 
-    /// An entry that raises a shard was applied.
-    pub(crate) fn on_level_raised(&mut self, core: &mut Core, shard: ShardId, level: Level) {
-        if let Some(replica) = core.replicas.get_mut(&shard) {
+    /// An entry that sets the level of a shard was applied.
+    pub(crate) fn on_level_raised(&mut self, core: &mut Core, shard: ShardId, level: FormatLevel) {
+        lock_directory(core, level);
+        if let Some(replica) = core.replicas.get_mut(&shard).filter(|it| it.level < level) {
             replica.level = level;
             mark!(LevelRaised);
         }
@@ -277,11 +259,11 @@ impl Upgrade {
     }
 
     /// Notes the level of the cluster. Shards that this node leads follow it.
-    pub(crate) fn learn_level(&mut self, core: &mut Core, level: Level) {
-        if level <= self.level {
+    pub(crate) fn learn_level(&mut self, core: &mut Core, level: FormatLevel) {
+        if level <= core.level {
             return;
         }
-        self.level = level;
+        core.level = level;
         self.rise = self.rise.filter(|rise| rise.to > level);
         core.outbox.push(Output::Event(Event::LevelRaised { level }));
         core.touched.extend(core.replicas.keys().copied());
@@ -308,8 +290,7 @@ impl Upgrade {
     /// As meta leader: writes the addresses of members that have moved into the log.
     pub(crate) fn propose_addresses(&mut self, core: &mut Core) {
         let Some(meta) = core.replicas.get(&ShardId::META) else { return };
-        let is_allowed = meta.level >= Level(1) || planted!(EntryBeforeLevel);
-        if !meta.is_leader() || !is_allowed || !meta.knows_its_past() {
+        if !meta.knows_its_past() {
             return;
         }
         let is_heard = |node: NodeId| {
@@ -334,7 +315,8 @@ impl Upgrade {
     /// only what this process has heard from the members themselves.
     pub(super) fn keep_addresses(&mut self, core: &mut Core, map: &mut ClusterMap) {
         let Some(held) = &core.map else { return };
-        if self.level < Level(1) {
+        // The lock shows whether the node has ever seen a log with addresses.
+        if !core.identity.lock.logs_addresses() {
             return map.keep_addresses(held);
         }
         for member in &mut map.members {
@@ -354,15 +336,8 @@ impl Upgrade {
     }
 }
 
-/// This node has just formed the cluster.
-pub(crate) fn on_formed(core: &mut Core) {
-    if core.config.first_level > Level::FIRST {
-        core.young_until = core.now + YOUTH + core.config.timings.election_max;
-    }
-}
-
 /// Keeps programs that do not know `level` from the data directory, durably.
-fn lock_directory(core: &mut Core, level: Level) {
+fn lock_directory(core: &mut Core, level: FormatLevel) {
     if level > core.identity.lock && level <= core.config.newest {
         core.identity.lock = level;
         mark!(DirectoryLocked);
@@ -372,7 +347,7 @@ fn lock_directory(core: &mut Core, level: Level) {
 
 /// Proposes to raise a shard to a level, once in a term. If the log takes nothing now, because too much waits
 /// or the leadership is being handed over, this is tried again later.
-fn propose_level(core: &mut Core, shard: ShardId, level: Level) {
+fn propose_level(core: &mut Core, shard: ShardId, level: FormatLevel) {
     let proposed = core.propose_holding(shard, None, &Command::Level(level), Hold::Nothing);
     if let Some(replica) = core.replicas.get_mut(&shard).filter(|_| proposed.is_ok()) {
         replica.raised_in = (replica.group.term(), level);

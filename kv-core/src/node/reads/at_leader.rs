@@ -47,7 +47,6 @@
 
 use super::batched::BatchedReads;
 use crate::id::{RequestHandle, Round, ShardId, Timestamp};
-use crate::level::FormatLevel;
 use crate::machine::{Answer, Query};
 use crate::node::Output;
 use crate::node::shared::Core;
@@ -107,12 +106,9 @@ impl ServedRead {
             (Some(grant), Answer::Found(found)) => TxnReply::Locked { grant, found },
             (Some(grant), Answer::Tried(trial)) => TxnReply::Tried { grant, trial },
             (Some(grant), Answer::Fetched(fetched)) => {
-                match core.replicas.get(&self.shard).map(|replica| replica.level) {
-                    Some(level) if level >= FormatLevel::CHUNKS => {
-                        TxnReply::FetchedAt { grant, fetched, level }
-                    }
-                    Some(_) | None => TxnReply::Fetched { grant, fetched },
-                }
+                let level =
+                    core.replicas.get(&self.shard).map_or(core.level, |replica| replica.level);
+                TxnReply::FetchedAt { grant, fetched, level }
             }
             (Some(grant), Answer::Page(page)) => {
                 TxnReply::Scanned { grant, page: Page { next: page.next.or(rest), ..page } }

@@ -7,9 +7,10 @@ use alloc::vec::Vec;
 use core::time::Duration;
 
 use super::Core;
+use super::replica::Replica;
 use crate::id::{Epoch, KeyspaceId, NodeId, RequestHandle, SessionId, ShardId};
 use crate::keyspace::{Keyspace, Setting, Usage};
-use crate::level::Level;
+use crate::level::FormatLevel;
 use crate::machine::{FEED_BYTES_MAX, Summary};
 use crate::op::{KEY_BYTES_MAX, Key, KeyRange, VALUE_BYTES_MAX, WriteOp};
 use crate::ring;
@@ -96,26 +97,16 @@ impl Core {
         op: &WriteOp,
     ) -> Result<(), Refusal> {
         self.check_place(shard, epoch, op.key())?;
-        // This is the only level check of a write, so the match must stay exhaustive.
         match op {
-            WriteOp::Put { .. } | WriteOp::Delete { .. } | WriteOp::Cas { .. } => {
-                check_size("value", op.value_size(), VALUE_BYTES_MAX)
-            }
-            WriteOp::Revise { .. } => {
-                check_size("value", op.value_size(), VALUE_BYTES_MAX)?;
-                self.check_level(shard, Level::ETCD)
-            }
+            WriteOp::Put { .. }
+            | WriteOp::Delete { .. }
+            | WriteOp::Cas { .. }
+            | WriteOp::Revise { .. } => check_size("value", op.value_size(), VALUE_BYTES_MAX),
             WriteOp::Etcd { key, .. } if key.bytes != crate::etcd::TAG => {
                 Err(Refusal::InvalidStep { reason: "an etcd request must name the key {e}".into() })
             }
-            WriteOp::Etcd { .. } => {
-                check_size("request", op.value_size(), VALUE_BYTES_MAX)?;
-                self.check_level(shard, Level::ETCD_HISTORY)
-            }
-            WriteOp::Update { op, .. } => {
-                op.check()?;
-                self.check_level(shard, op.level())
-            }
+            WriteOp::Etcd { .. } => check_size("request", op.value_size(), VALUE_BYTES_MAX),
+            WriteOp::Update { op, .. } => Ok(op.check()?),
         }
     }
 
@@ -293,7 +284,6 @@ impl Core {
 
     /// Refuses a keyspace of which the shard has never heard.
     fn check_keyspace(&self, shard: ShardId, id: KeyspaceId) -> Result<(), Refusal> {
-        // Only a leader knows that there is none: a node that was removed unawares has missed the raise, too.
         let leads = || self.replicas.get(&shard).is_some_and(|replica| replica.is_leader());
         if id.is_eventual() {
             Err(ErrorKind::Invalid
@@ -303,7 +293,7 @@ impl Core {
             || self.summary(shard).is_some_and(|it| it.catalog.knows(id))
         {
             Ok(())
-        } else if !id.is_of_clients() || (self.identity.lock < Level::VALUES && leads()) {
+        } else if !id.is_of_clients() {
             let reason = alloc::format!("there is no keyspace number {}; nothing was done", id.0);
             Err(Refusal::InvalidStep { reason })
         } else if leads() {
@@ -327,20 +317,24 @@ impl Core {
         write.size() <= NOTE_BYTES_MAX && keyspace().is_some_and(Keyspace::is_system)
     }
 
+    /// The replica of a shard that this node leads, or else the way to its leader.
+    pub(crate) fn check_leader(&self, shard: ShardId) -> Result<&Replica, Refusal> {
+        let replica = self.replicas.get(&shard).filter(|replica| replica.is_leader());
+        replica.ok_or_else(|| self.refusal(shard))
+    }
+
     /// Refuses a command of a level that the shard has not reached: members of an earlier release
     /// could not read it.
-    pub(crate) fn check_level(&self, shard: ShardId, needed: Level) -> Result<(), Refusal> {
-        let replica = self.replicas.get(&shard).filter(|replica| replica.is_leader());
-        let level = replica.ok_or_else(|| self.refusal(shard))?.level;
-        if needed <= level || planted!(EntryBeforeLevel) {
+    pub(crate) fn check_level(&self, shard: ShardId, needed: FormatLevel) -> Result<(), Refusal> {
+        let level = self.check_leader(shard)?.level;
+        if needed <= level {
             return Ok(());
         }
         let text = format!(
             "this requires {needed}, but the cluster is only at {level}: run 'kv cluster upgrade'"
         );
         // The raise may be under way, or in the part of the log that is not applied here yet.
-        let is_coming: bool = self.now < self.young_until && self.config.first_level >= needed;
-        Err(match self.identity.lock >= needed || self.config.auto_upgrade || is_coming {
+        Err(match self.identity.lock >= needed || self.config.auto_upgrade {
             true => Refusal::for_now(Refusal::NEEDS_LEVEL, text),
             false => Refusal::last(Refusal::NEEDS_LEVEL, text),
         })

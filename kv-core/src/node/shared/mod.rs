@@ -50,6 +50,7 @@ use super::{IgnoreReason, NodeConfig, Start};
 use crate::cluster::{ClusterMap, Identity};
 use crate::id::{AppendId, NodeId, RequestHandle, ShardId};
 use crate::index::Schema;
+use crate::level::FormatLevel;
 use crate::observe::{Host, Recorder};
 use crate::rng::Rng;
 use crate::storage::{HardState, LogCounters};
@@ -84,8 +85,8 @@ pub(super) struct Core {
     /// The seed, and the last reading of both clocks.
     pub(super) start: Start,
     pub(super) started_at: Instant,
-    /// Until then the cluster is new, and raises itself.
-    pub(super) young_until: Instant,
+    /// The level of the cluster as far as this node knows, and at least [`FormatLevel::OLDEST`].
+    pub(super) level: FormatLevel,
     pub(super) now: Instant,
     pub(super) other_clocks: OtherClocks,
     pub(super) rng: Rng,
@@ -171,7 +172,7 @@ impl Core {
             identity,
             phase: Phase::Forming(Formation::new(now)),
             start,
-            young_until: Instant::ZERO,
+            level: FormatLevel::OLDEST,
             started_at: now,
             now,
             other_clocks: OtherClocks::default(),

@@ -2,6 +2,7 @@
 
 use crate::cluster::ClusterRecord;
 use crate::id::{Incarnation, NodeId};
+use crate::level::FormatLevel;
 use crate::storage::StorageDamage;
 use crate::tables::SortedMap;
 use crate::time::Instant;
@@ -11,8 +12,8 @@ use crate::time::Instant;
 /// - It sends and accepts only messages about formation.
 #[derive(Debug)]
 pub(crate) struct Formation {
-    /// The nodes that reported that they belong to no cluster.
-    pub(crate) empty: SortedMap<NodeId, Incarnation>,
+    /// The nodes that reported that they belong to no cluster, each with the highest level at which it would start.
+    pub(crate) empty: SortedMap<NodeId, (Incarnation, FormatLevel)>,
     /// The record of the cluster, while it is being made durable.
     pub(crate) storing: Option<ClusterRecord>,
     /// The time at which to ask the others again.

@@ -4,6 +4,7 @@ use super::Core;
 use super::replica::Replica;
 use crate::cluster::ClusterMap;
 use crate::id::{Address, LogIndex, NodeId, ShardId};
+use crate::level::FormatLevel;
 use crate::node::Output;
 use crate::raft::{Configuration, Group, GroupConfig};
 use crate::ring;
@@ -34,9 +35,10 @@ impl Core {
             has_leases: self.config.lease.is_some(),
             limits: self.config.limits,
             life: self.identity.replica_life(),
+            level: self.level,
         };
         let transactions = core::mem::take(&mut recovered.transactions);
-        let level = recovered.level;
+        let level = recovered.level.max(FormatLevel::OLDEST);
         self.replica_count += 1;
         let label = alloc::format!("{shard}/{}", self.replica_count);
         let mut group = Group::new(config, recovered, Rng::fork(self.start.seed, &label), self.now);

@@ -9,7 +9,6 @@ use super::replies::aborted;
 use super::waiting::{AwaitingTimestamp, Hold, PendingWrite, ReplyTo, Step, WaitingStep};
 use super::watermark::{WATERMARK_STEPS, millis};
 use crate::id::{AppendId, KeyspaceId, NodeId, RequestHandle, RequestId, ShardId, Timestamp};
-use crate::level::Level;
 use crate::machine::{Command, MetaCommand};
 use crate::node::Output;
 use crate::observe::Stage;
@@ -117,9 +116,7 @@ impl Core {
         let Some(replica) = self.replicas.get_mut(&shard) else { return };
         let mut watermark = replica.ages.note(self.now, commit_ts, retention);
         // The write may be the first after a step of cluster time, which the applied state does not show yet.
-        if let Some(summary) =
-            replica.summary.as_ref().filter(|_| replica.level >= Level::TIME_STEPS)
-        {
+        if let Some(summary) = &replica.summary {
             let highest = summary.gaps.watermark_max(summary.newest, commit_ts, millis(retention));
             watermark = watermark.min(highest.unwrap_or(watermark));
         }

@@ -12,7 +12,7 @@ use super::waiting::{
 };
 use super::watermark::Ages;
 use crate::id::{AppendId, Epoch, LogIndex, NodeId, Round, Term, Timestamp};
-use crate::level::Level;
+use crate::level::FormatLevel;
 use crate::machine::{Summary, Transactions};
 use crate::raft::{Group, Role};
 use crate::storage::HardState;
@@ -105,10 +105,11 @@ pub(crate) struct Replica {
     /// The last applied entry whose effects are durable without the log.
     pub(crate) flushed: LogIndex,
     pub(crate) reported: Reported,
-    /// The level of the shard as of the last applied entry.
-    pub(crate) level: Level,
+    /// The level of the shard as of the last applied entry, but at least [`FormatLevel::OLDEST`]: all that this node
+    /// proposes follows the entry that raises it so far.
+    pub(crate) level: FormatLevel,
     /// The term in which this node, as leader, last proposed to raise it, and the level.
-    pub(crate) raised_in: (Term, Level),
+    pub(crate) raised_in: (Term, FormatLevel),
     /// The accounts of the shard; none at the first level, and until this process has applied an entry.
     pub(crate) summary: Option<Summary>,
     /// The term in which this node, as leader, last proposed a catalog, and its version.
@@ -132,7 +133,7 @@ pub(crate) struct Replica {
 }
 
 impl Replica {
-    pub(crate) fn new(group: Group, transactions: Transactions, level: Level) -> Self {
+    pub(crate) fn new(group: Group, transactions: Transactions, level: FormatLevel) -> Self {
         let reported = Reported::new(&group, LogIndex(0));
         let store_applied = group.applied_index();
         let whole_since = (!group.is_suspect()).then_some(AppendId(0));

@@ -126,9 +126,6 @@ pub(super) fn subject(request: &ClientRequest) -> Option<(Operation, ShardId, Op
         ClientRequest::ScanAt { shard, range, .. } | ClientRequest::ListAt { shard, range, .. } => {
             (Operation::Scan, *shard, Some(&range.start))
         }
-        ClientRequest::Txn { shard, step, .. } => return subject_of_step(*shard, step),
-        ClientRequest::TxnUntil { shard, step, .. }
-        | ClientRequest::TxnChecked { shard, step, .. } => return subject_of_step(*shard, step),
         ClientRequest::TxnWith(with) => return subject_of_step(with.shard, &with.step),
         ClientRequest::Select { shard, select, .. } => {
             (Operation::Scan, *shard, Some(&select.shape.prefix))
@@ -148,6 +145,9 @@ pub(super) fn subject(request: &ClientRequest) -> Option<(Operation, ShardId, Op
         }
         ClientRequest::Timestamp => (Operation::Other, ShardId::META, None),
         ClientRequest::Map
+        | ClientRequest::Txn { .. }
+        | ClientRequest::TxnUntil { .. }
+        | ClientRequest::TxnChecked { .. }
         | ClientRequest::OpenSession { .. }
         | ClientRequest::Status
         | ClientRequest::Report

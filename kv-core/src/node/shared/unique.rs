@@ -1,16 +1,12 @@
 //! The checks that keep unchecked writes out of [unique indexes](crate::index).
 
-use alloc::format;
 use alloc::string::String;
 use alloc::sync::Arc;
 
 use super::Core;
 use crate::id::{Epoch, ShardId};
-use crate::index::{Index, Schema, Select, Selection};
-use crate::level::Level;
-use crate::op::Key;
+use crate::index::{Schema, Select, Selection};
 use crate::txn::TxnWrite;
-use crate::values::ErrorKind;
 use crate::wire::{ClientReply, Refusal};
 
 impl Core {
@@ -43,18 +39,9 @@ impl Core {
             return None;
         }
         writes.iter().find_map(|write| {
-            let key: Key = write.target();
-            let hidden: Option<&Index> = schema.hidden(&key, checked);
-            let Index { name, .. } =
-                hidden.or_else(|| schema.unchecked(&key, checked)).filter(|_| !write.needs_no_room())?;
-            if hidden.is_none() {
-                return Some(self.unchecked(shard, name.clone()));
-            }
-            // The client would not find the index in a newer schema either, so it must not retry.
-            let text = format!(
-                "the key is under the unique index '{name}', which this client cannot check; upgrade it to 0.4.0"
-            );
-            Some(ClientReply::Refused(ErrorKind::Invalid.because(text).into()))
+            let index =
+                schema.unchecked(&write.target(), checked).filter(|_| !write.needs_no_room())?;
+            Some(self.unchecked(shard, index.name.clone()))
         })
     }
 
@@ -67,7 +54,7 @@ impl Core {
     ) -> Result<Option<ClientReply>, Refusal> {
         select.check()?;
         self.check_range(shard, epoch, &select.shape.keys())?;
-        self.check_level(shard, Level::INDEXES)?;
+        self.check_leader(shard)?;
         let Selection::Holders { version, .. } = select.what else { return Ok(None) };
         let applied: u64 = self.applied_schema(shard).map_or(0, |schema| schema.version);
         if applied < version {

@@ -190,20 +190,6 @@ pub(crate) struct TxnPlace {
     pub(crate) confirmation: Confirmation,
 }
 
-impl TxnPlace {
-    /// The place of a step without options.
-    pub(crate) fn new(
-        shard: ShardId,
-        epoch: Epoch,
-        txn: TxnId,
-        age: Age,
-        grant: Option<Grant>,
-    ) -> Self {
-        let (elapsed, confirmation) = (Duration::ZERO, Confirmation::Required);
-        Self { shard, epoch, txn, age, grant, until: None, checked: 0, elapsed, confirmation }
-    }
-}
-
 impl From<&TxnStep> for TxnPlace {
     fn from(step: &TxnStep) -> Self {
         let TxnStep { shard, epoch, txn, age, grant, until, checked, .. } = *step;

@@ -29,7 +29,7 @@ use crate::machine::{ChunkRefusal, SnapshotChunk};
 use crate::raft::Timings;
 use crate::storage::{InstalledState, SnapshotId, StorageRequest};
 use crate::tables::SortedMap;
-use crate::wire::{PeerMessage, SnapshotMessage, VERSION_PROBES};
+use crate::wire::{PeerMessage, SnapshotMessage};
 use retention::Retention;
 use window::{CHUNKS_MAX, Window};
 
@@ -163,12 +163,9 @@ impl Snapshots {
 
     fn begin_sending(&mut self, core: &mut Core, shard: ShardId, to: NodeId, term: Term) {
         let nonce = core.rng.next_u64();
-        // An earlier release abandons the snapshot when a chunk overtakes another.
-        let receiver = core.gossip.as_ref().and_then(|state| state.gossip.member(core.now, to));
-        let mut may_pipeline: bool =
-            receiver.is_some_and(|member| member.release.protocol >= VERSION_PROBES.into());
-        planted!(SnapshotNotPipelined, may_pipeline = false);
-        let window = Window::new(if may_pipeline { CHUNKS_MAX } else { 1 });
+        let mut chunks_max = CHUNKS_MAX;
+        planted!(SnapshotNotPipelined, chunks_max = 1);
+        let window = Window::new(chunks_max);
         let sending = Sending { term, nonce, id: None, window };
         self.sending.insert((shard, to), sending);
         mark!(SnapshotBegun);
@@ -394,7 +391,7 @@ impl Snapshots {
         replica.group.on_installed(core.now, last, configuration);
         mark!(SnapshotInstalled);
         replica.locking.install(state.transactions);
-        replica.level = state.level;
+        replica.level = replica.level.max(state.level);
         replica.store_applied = last.index;
         replica.flushed = last.index;
         core.outbox.push(Output::Store(StorageRequest::Release { shard, floor: last }));

@@ -12,7 +12,6 @@ use kv_types::oracle::millis;
 
 use crate::cluster_time::{ClusterTime, TimeProblem, TimeRecord, TimedRaise, period};
 use crate::id::{ShardId, Timestamp};
-use crate::level::Level;
 use crate::machine::Command;
 use crate::node::shared::Core;
 use crate::node::shared::waiting::ReplyTo;
@@ -50,10 +49,6 @@ fn known_lag(core: &Core) -> Option<Duration> {
     record(core)?.lag_ms.map(Duration::from_millis)
 }
 
-fn can_step(core: &Core) -> bool {
-    core.replicas.get(&ShardId::META).is_some_and(|meta| meta.level >= Level::TIME_STEPS)
-}
-
 /// The step that has ended at the start of an interval of timestamps: the last timestamp before it, and its length.
 pub(super) fn step_to(core: &Core, start: Timestamp) -> Option<(Timestamp, Duration)> {
     let step = record(core)?.step_to(start)?;
@@ -67,7 +62,7 @@ pub(super) fn is_gap_confirmed(core: &Core) -> Option<bool> {
         return (core.now >= core.other_clocks.jumped_at + AGREEMENT_WAIT).then_some(false);
     }
     // Catching up with the clocks would also close a lag from before the gap. A step keeps that.
-    Some(!can_step(core) || known_lag(core).is_some_and(|lag| lag <= AHEAD))
+    Some(known_lag(core).is_some_and(|lag| lag <= AHEAD))
 }
 
 impl Stepping {
@@ -89,13 +84,9 @@ impl Stepping {
     pub(super) fn command(&self, core: &Core, raise: Raise, elapsed: Duration) -> Option<Command> {
         let meta = core.replicas.get(&ShardId::META)?;
         let is_agreed = core.agreed_time().is_some();
-        // After a crash the level and the lag may be in the part of the log that is not applied again yet.
-        let may_be_stale = core.identity.lock >= Level::TIME_STEPS && !meta.knows_its_past();
-        if may_be_stale && !(is_agreed && can_step(core)) {
+        // After a crash the lag may be in the part of the log that is not applied again yet.
+        if !is_agreed && !meta.knows_its_past() {
             return None;
-        }
-        if !can_step(core) {
-            return Some(Command::RaiseBound(raise));
         }
         let is_early = core.now < self.opened_at.max(core.other_clocks.jumped_at) + AGREEMENT_WAIT;
         if !is_agreed && is_early && known_lag(core).is_some() {
@@ -143,7 +134,7 @@ impl Stepping {
     /// or came from clocks that are now fixed. The next outage is skipped only once the log has the right lag.
     pub(super) fn wants_raise(&self, core: &Core, issuer: Option<&Issuer>) -> bool {
         let is_news = match (known_lag(core), core.agreed_time(), issuer) {
-            (None, Some(_), _) => can_step(core),
+            (None, Some(_), _) => true,
             (Some(lag), Some(agreed), Some(issuer)) => {
                 lag > agreed.saturating_sub(issuer.shown(core.clocks())) + CORRECTION_MIN
             }
@@ -159,7 +150,7 @@ impl Stepping {
         reply_to: ReplyTo,
         foreign: Option<(Timestamp, bool)>,
     ) -> Result<(), Refusal> {
-        core.check_level(ShardId::META, Level::TIME_STEPS)?;
+        core.check_leader(ShardId::META)?;
         if self.orders.len() >= ORDERS_MAX {
             return Err(Refusal::Overloaded);
         }
@@ -222,7 +213,7 @@ pub(super) fn view(core: &Core, shown: Duration) -> ClusterTime {
     time.cluster_ms = millis(shown);
     time.wall_ms = millis(core.agreed_time().unwrap_or_else(|| core.clocks().wall));
     time.is_agreed = core.agreed_time().is_some();
-    time.step_max_ms = can_step(core).then(|| millis(core.config.time_step_max));
+    time.step_max_ms = Some(millis(core.config.time_step_max));
     time.clocks = core.fresh_clocks();
     time.clocks.sort_unstable();
     time.gains = record(core).map(|record| record.gains.clone()).unwrap_or_default();

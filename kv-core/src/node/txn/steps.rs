@@ -22,7 +22,6 @@ use core::time::Duration;
 
 use super::{Transactions, finish};
 use crate::id::{RequestHandle, ShardId};
-use crate::level::Level;
 use crate::locks::{Acquire, LockMode, Target};
 use crate::machine::{Command, Query};
 use crate::node::shared::Core;
@@ -36,7 +35,6 @@ use crate::op::{Key, KeyRange, VALUE_BYTES_MAX, Value};
 use crate::read::Fetch;
 use crate::txn;
 use crate::txn::{AbortReason, Age, Grant, Part, RANGES_PER_SHARD_MAX, TxnId, TxnWrite};
-use crate::values::Op;
 use crate::wire::{ClientReply, Refusal, TxnReply, TxnRequest};
 
 /// Limit on the steps of a transaction on one shard, repetitions included.
@@ -359,15 +357,9 @@ pub(super) fn check_txn(core: &Core, place: TxnPlace, step: &TxnRequest) -> Resu
     }
     if let TxnRequest::Fetch(fetch) = step {
         check_count("keys of a transaction", fetch.keys.len(), txn::OPERATIONS_MAX)?;
-        core.check_level(shard, Level::VALUES)?;
-    }
-    if let TxnRequest::Run(run) = step
-        && let Some(level) = run.ops.iter().filter(|op| op.is_update()).map(Op::level).max()
-    {
-        core.check_level(shard, level)?;
     }
     if let TxnRequest::Prepare { part, .. } | TxnRequest::Commit { part, .. } = step {
-        part.writes.iter().try_for_each(|write| check_txn_write(core, shard, write))?;
+        part.writes.iter().try_for_each(check_txn_write)?;
         check_count("keys of a transaction", part.key_count(), txn::OPERATIONS_MAX)?;
         check_count("ranges of a transaction", part.ranges.len(), RANGES_PER_SHARD_MAX)?;
         check_size("a transaction", part.size(), 2 * txn::WRITE_BYTES_MAX)?;
@@ -384,13 +376,13 @@ pub(super) fn check_txn(core: &Core, place: TxnPlace, step: &TxnRequest) -> Resu
     }
 }
 
-fn check_txn_write(core: &Core, shard: ShardId, write: &TxnWrite) -> Result<(), Refusal> {
+fn check_txn_write(write: &TxnWrite) -> Result<(), Refusal> {
     if write.key.keyspace.scripted().is_none() {
         return check_size("value", write.value.as_ref().map_or(0, Value::size), VALUE_BYTES_MAX);
     }
     // Apply would take the script of a later release for no change at all.
     let unknown = || Refusal::InvalidStep { reason: "it contains an unsupported operation".into() };
-    core.check_level(shard, write.script().ok_or_else(unknown)?.level())
+    write.script().map(drop).ok_or_else(unknown)
 }
 
 /// Refuses shards that could never answer, and requests of other sessions: their preparations

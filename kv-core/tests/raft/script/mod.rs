@@ -264,6 +264,7 @@ impl Script {
             has_leases: self.has_leases,
             limits: self.limits,
             life: self.replicas[&id].life,
+            level: kv_core::level::FormatLevel::NEWEST,
         };
         let rng = Rng::fork(self.boot_count, "script");
         let replica = self.replicas.get_mut(&id).unwrap();

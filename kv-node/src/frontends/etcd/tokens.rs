@@ -18,7 +18,6 @@ use kv_client::Client;
 use kv_client::access::{digest_of, new_token};
 use kv_core::access::{Access, Credentials, Login, UserId};
 use kv_core::client::Call;
-use kv_core::level::FormatLevel;
 use kv_core::op::{Key, Value};
 use kv_core::revision::STATE_PREFIX;
 use kv_core::values::{Expiry, Lifetime, Only, Op, StringOp};
@@ -112,7 +111,7 @@ impl Tokens {
     pub(super) async fn issue(
         &self,
         login: Login,
-        credentials: &Credentials,
+        _credentials: &Credentials,
         access: &Access,
     ) -> Result<String> {
         let id: (UserId, u32) = (login.user, login.credential);
@@ -122,11 +121,6 @@ impl Tokens {
             .cloned();
         if let Some((token, _)) = recent {
             return Ok(token);
-        }
-        if self.client.levels().await?.level < FormatLevel::ETCD_TOKENS {
-            let encoded =
-                URL_SAFE_NO_PAD.encode(format!("{}\0{}", credentials.user, credentials.secret));
-            return Ok(format!("{ENCODED_PREFIX}{encoded}"));
         }
         let (random, _) =
             new_token().map_err(|error| Status::new(Code::UNAVAILABLE, error.to_string()))?;

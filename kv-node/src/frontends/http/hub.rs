@@ -5,14 +5,12 @@
 //! of the ring reads a page by itself, and looks again.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
 use bytes::Bytes;
 use kv_client::feeds::{Change, Commit, Event, Start, Subject, Watch};
 use kv_client::{Client, Timestamp};
 use kv_core::access::{Login, UserId};
-use kv_core::level::Level;
 use kv_core::op::Key;
 use kv_watch::Recent;
 use tokio::sync::{Notify, Semaphore};
@@ -33,9 +31,6 @@ const CATCHING_UP_MAX: usize = 8;
 /// An allowance for a change beside its key and value.
 const CHANGE_BYTES: usize = 128;
 
-/// The format version at which all nodes accept scoped cursors.
-const SCOPED_CURSORS: Level = Level(3);
-
 /// The readers of a port.
 #[derive(Debug)]
 pub(super) struct Hubs {
@@ -47,8 +42,6 @@ pub(super) struct Hubs {
     sharers: Arc<()>,
     places: Mutex<BTreeMap<UserId, Arc<Semaphore>>>,
     pub(super) catching_up: Semaphore,
-    /// Caches [`Hubs::uses_scoped_cursors`] once that is true.
-    is_upgraded: AtomicBool,
 }
 
 /// A reader, which ends with its last watcher.
@@ -112,25 +105,8 @@ fn text(subject: &Subject) -> &Bytes {
 
 impl Hubs {
     pub(super) fn new(client: Client) -> Self {
-        let (all, sharers, places, is_upgraded) = Default::default();
-        Self {
-            client,
-            all,
-            sharers,
-            places,
-            is_upgraded,
-            catching_up: Semaphore::new(CATCHING_UP_MAX),
-        }
-    }
-
-    /// Returns false until the upgrade is finalized, because a client may resume at a node of release 0.3.0.
-    pub(super) async fn uses_scoped_cursors(&self, client: &Client) -> Result<bool, Failure> {
-        if !self.is_upgraded.load(Ordering::Relaxed)
-            && client.levels().await?.level >= SCOPED_CURSORS
-        {
-            self.is_upgraded.store(true, Ordering::Relaxed);
-        }
-        Ok(self.is_upgraded.load(Ordering::Relaxed))
+        let (all, sharers, places) = Default::default();
+        Self { client, all, sharers, places, catching_up: Semaphore::new(CATCHING_UP_MAX) }
     }
 
     /// A place at the reader of the keys below `granted`, which is begun with the rights of `own` if there is none.

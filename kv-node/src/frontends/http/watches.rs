@@ -103,8 +103,7 @@ pub(super) async fn watch(
         .await?
         .with_value_budget(WATCH_BYTES_MAX);
     let cursor = Cursor { keyspace: first.keyspace, version: Timestamp(0) };
-    let is_scoped: bool = api.hubs.uses_scoped_cursors(&client).await?;
-    let position: ScopedCursor = if is_scoped { beginning.scoped(cursor) } else { cursor.into() };
+    let position: ScopedCursor = beginning.scoped(cursor);
     let watcher = Watcher {
         client,
         hubs: api.hubs,

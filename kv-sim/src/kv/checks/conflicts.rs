@@ -1,7 +1,7 @@
 //! Combinations that no check can judge, because the store promises nothing for them. They are rejected before the run.
 
 use crate::engine::{FaultKind, FaultSpec};
-use crate::scenario::{EarlierRelease, Expect, Scenario};
+use crate::scenario::{Expect, Scenario};
 
 /// Workloads in which a rejected request can succeed later, because permissions or keyspaces change.
 const WITH_LATE_GRANTS: [&str; 4] = ["access", "tenants", "tokens", "keyspaces"];
@@ -57,18 +57,6 @@ pub(in crate::kv) fn check(scenario: &Scenario) -> Result<(), String> {
         return Err(format!(
             "`{fault}` cannot be combined with wiped disks or forced changes: a shard could lose two replicas at once"
         ));
-    }
-    let is_older = |it| matches!(it, EarlierRelease::First | EarlierRelease::Second);
-    if scenario.cluster.is_born_closed && scenario.earlier_release.is_some_and(is_older) {
-        return Err(
-            "`cluster.first_rights` needs release 0.3.0 or later, which has permissions".into()
-        );
-    }
-    if workload(&["sql-transcripts"]).is_some() && scenario.mixes_releases() {
-        return Err(
-            "\"sql-transcripts\" has the responses of the current release: remove `exchange`"
-                .into(),
-        );
     }
     if has(FaultKind::BitRot) && has(FaultKind::DiskFull) {
         return Err(

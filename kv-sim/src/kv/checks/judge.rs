@@ -5,7 +5,7 @@ use std::collections::btree_map::Entry;
 
 use kv_core::cluster::ClusterMap;
 use kv_core::id::{Address, KeyspaceId, NodeId, ShardId, Timestamp};
-use kv_core::level::Level;
+use kv_core::level::FormatLevel;
 use kv_core::machine::{Summary, Transactions};
 use kv_core::node::ShardStatus;
 use kv_core::op::{Found, Key};
@@ -124,7 +124,7 @@ pub(in crate::kv) fn served(
 /// Returns true if the safety phase has ended before a rolling upgrade has reached every member.
 pub(in crate::kv) fn has_old_release(world: &World<'_, KvSystem>) -> bool {
     let is_old = |(_, server): &(ProcessId, Option<&Server>)| {
-        server.is_some_and(|server| server.release().newest < Level::NEWEST)
+        server.is_some_and(|server| server.release().newest() < FormatLevel::NEWEST)
     };
     let is_member = |server: ProcessId| {
         let mut members = newest_map(world).into_iter().flat_map(|map| &map.members);
@@ -186,7 +186,7 @@ pub(in crate::kv) fn raised(world: &World<'_, KvSystem>) -> Result<(), String> {
     for (server, replica) in replicas(world) {
         for shard in replica.node().status().shards.iter().map(|status| status.shard) {
             let level = replica.engine().level(shard);
-            if level < Level::NEWEST {
+            if level < FormatLevel::NEWEST {
                 return Err(format!("{shard} is still at format {level} on {server}"));
             }
         }
@@ -216,7 +216,7 @@ pub(in crate::kv) fn emptied(world: &World<'_, KvSystem>) -> Result<(), String> 
     })
 }
 
-/// Checks that all members would find each other: now, after their next start, and from level 1 on by the log alone.
+/// Checks that all members would find each other: now, after their next start, and by the log alone.
 pub(in crate::kv) fn located(
     world: &World<'_, KvSystem>,
     logged: Option<ClusterMap>,
@@ -231,12 +231,8 @@ pub(in crate::kv) fn located(
     };
     for (id, address, _) in members() {
         for (other, _, replica) in members().filter(|(other, ..)| *other != id) {
-            let has_log: bool = replica.engine().level(ShardId::META) > Level::FIRST;
-            let maps = [
-                replica.node().map(),
-                replica.stored_identity().map.as_ref(),
-                logged.as_ref().filter(|_| has_log),
-            ];
+            let maps =
+                [replica.node().map(), replica.stored_identity().map.as_ref(), logged.as_ref()];
             let known: Vec<Option<&Address>> = maps
                 .iter()
                 .flatten()

@@ -6,7 +6,6 @@ use kv_core::id::Address;
 use kv_core::tables::SortedMap;
 use kv_core::wire::{
     self, ClientRequest, Context, Frame, ReadBatcher, ReplyFrame, RequestFrame, RequestPacker,
-    VERSION_NEWEST,
 };
 
 use crate::engine::{Input, Outbox, ProcessId};
@@ -20,13 +19,11 @@ pub(crate) const CORRELATIONS_PER_LIFE: u64 = 1 << 32;
 /// How requests are put into frames.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Framing {
-    /// One per frame without a context, which is all that the first release understands.
-    Bare,
     /// One per frame, with its deadline, priority and user.
     WithContext,
     /// The requests of a step share frames.
     Packed,
-    /// Its reads also share batches. All nodes must run this release, because no handshake tells their version.
+    /// Its reads also share batches.
     Batched,
 }
 
@@ -113,14 +110,13 @@ impl Line {
         request.correlation += self.correlation_base;
         let server: ProcessId = server_at(to);
         let frame: Frame = match self.framing {
-            Framing::Bare => Frame::Request(request),
             Framing::WithContext => Frame::RequestWith(request, context),
             Framing::Packed => {
                 return pack(&mut self.packers.entry(server).or_default().0, (request, context));
             }
             Framing::Batched => {
                 let (packer, batcher) = self.packers.entry(server).or_default();
-                let alone = batcher.push((request, context), VERSION_NEWEST);
+                let alone = batcher.push((request, context));
                 return alone.into_iter().for_each(|it| pack(packer, it));
             }
         };
@@ -142,5 +138,5 @@ impl Line {
 
 fn pack(packer: &mut RequestPacker, (request, context): (RequestFrame, Context)) {
     let bytes: usize = codec::encoded_bytes(&request);
-    packer.push(request, context, bytes, VERSION_NEWEST).expect("this release knows the request");
+    packer.push(request, context, bytes);
 }

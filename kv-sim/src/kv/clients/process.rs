@@ -48,8 +48,6 @@ pub(crate) struct Setup {
     /// True if it asks for the outcome of unanswered writes, and if it reaches leaders through other nodes.
     pub(crate) settles: bool,
     pub(crate) relays: bool,
-    /// False if its transactions queue and read like those of 0.4.0.
-    pub(crate) sends_hints: bool,
     pub(crate) framing: Framing,
     pub(crate) priority: Priority,
     /// True if each call is an operation for the service metrics, and for a [`Recorder`](super::tasks::Recorder).
@@ -72,7 +70,6 @@ impl Setup {
                 + scenario.membership().map_or(0, |_| scenario.cluster.spares),
             settles: true,
             relays: false,
-            sends_hints: true,
             framing: Framing::WithContext,
             priority: Priority::Normal,
             measures_calls: true,
@@ -82,10 +79,9 @@ impl Setup {
         }
     }
 
-    /// A client that reads indexes. Most batch their reads like kv-client, and every third sends them singly like an
-    /// earlier release.
+    /// A client that reads indexes. Most batch their reads like kv-client, and every third sends them singly.
     pub(crate) fn batching(scenario: &Scenario, share: &Share) -> Self {
-        let batches = share.client % 3 != 2 && !scenario.mixes_releases();
+        let batches = share.client % 3 != 2;
         let framing = if batches { Framing::Batched } else { Framing::WithContext };
         Self { framing, ..Self::new(scenario) }
     }
@@ -96,7 +92,6 @@ impl Setup {
             attempt_timeout: Duration::from_millis(500),
             settles: share.client.is_multiple_of(2),
             relays: true,
-            framing: if scenario.mixes_releases() { Framing::Bare } else { Framing::WithContext },
             counts_calls: false,
             ..Self::new(scenario)
         }
@@ -109,7 +104,6 @@ impl Setup {
             attempt_timeout: Duration::from_millis(500),
             endpoint_count: scenario.cluster.nodes + scenario.cluster.spares,
             settles: false,
-            framing: Framing::Bare,
             measures_calls: false,
             counts_calls: false,
             crash_rate: 0,
@@ -332,10 +326,7 @@ impl Host for Process {
         self.runner.start_as(call, timeout, self.caller.unwrap_or_default())
     }
 
-    fn send(&mut self, to: Address, mut request: RequestFrame, time_left: Option<Duration>) {
-        if let (false, ClientRequest::TxnWith(step)) = (self.setup.sends_hints, &mut request.body) {
-            (step.elapsed_micros, step.defers_confirmation) = (0, false);
-        }
+    fn send(&mut self, to: Address, request: RequestFrame, time_left: Option<Duration>) {
         let router: &Router = &self.runner.router;
         let mut context = Context::default();
         (context.time_left, context.priority) = (time_left, self.setup.priority);

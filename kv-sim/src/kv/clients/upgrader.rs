@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use kv_core::client::Call;
-use kv_core::level::Level;
+use kv_core::level::FormatLevel;
 use kv_core::wire::{AdminRequest, Levels, MemberLevel};
 use kv_task::{Store as _, answer};
 
@@ -31,7 +31,7 @@ async fn run(store: Store) {
         match store.call(Call::Levels).await.map(answer::levels) {
             Ok(levels) if store.is_final() && is_complete(&levels) => return,
             // Each request makes the leader announce the version, which a returning member must learn without help.
-            Ok(levels) if !store.is_final() && levels.level == Level::NEWEST => {
+            Ok(levels) if !store.is_final() && levels.level == FormatLevel::NEWEST => {
                 store.until_last_work().await;
             }
             _ => store.sleep(PAUSE).await,
@@ -41,8 +41,9 @@ async fn run(store: Store) {
 }
 
 fn is_complete(levels: &Levels) -> bool {
-    let is_done = |member: &MemberLevel| (member.lock, member.behind_count) == (Level::NEWEST, 0);
-    levels.level == Level::NEWEST
+    let is_done =
+        |member: &MemberLevel| (member.lock, member.behind_count) == (FormatLevel::NEWEST, 0);
+    levels.level == FormatLevel::NEWEST
         && !levels.is_rising
         && levels.members.iter().all(|(_, member)| member.as_ref().is_some_and(is_done))
 }

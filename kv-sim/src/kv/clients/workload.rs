@@ -46,11 +46,6 @@ pub(crate) trait Workload: Debug + Sync {
         false
     }
 
-    /// Returns true if it has typed values, for which the servers raise the cluster by themselves.
-    fn is_typed(&self) -> bool {
-        false
-    }
-
     /// Returns true if its requests are made for the check of [admission](crate::kv::checks::admission).
     fn tests_admission(&self) -> bool {
         false
@@ -71,11 +66,6 @@ pub(crate) trait Workload: Debug + Sync {
     /// The zone that a server is started with.
     fn zone(&self, _scenario: &Scenario, _server: ProcessId) -> Option<&'static str> {
         None
-    }
-
-    /// The number of clients that are of the earlier release, where releases mix.
-    fn earlier_client_count(&self, scenario: &Scenario) -> u16 {
-        scenario.workload.clients
     }
 
     /// For a workload that runs the real client library: its programs for one run, which make its clients.

@@ -21,7 +21,7 @@ use kv_core::client::{
 };
 use kv_core::cluster::{Identity, MetaError};
 use kv_core::id::{Address, ClusterId, Incarnation, NodeId};
-use kv_core::level::Level;
+use kv_core::level::FormatLevel;
 use kv_core::node::{Arrival, LeaseConfig, Node, NodeConfig, Start};
 use kv_core::storage::{Recovered, StorageDamage};
 use kv_core::tables::SortedMap;
@@ -88,8 +88,6 @@ impl Order {
 /// Settings with which a server is started.
 #[derive(Clone, Debug)]
 pub(in crate::kv) struct Settings {
-    /// True if the cluster raises itself.
-    pub(in crate::kv) auto_upgrade: bool,
     /// True if the server keeps users and roles in a file.
     pub(in crate::kv) has_users: bool,
     /// True if the run has an observer of eventual keyspaces.
@@ -165,9 +163,8 @@ impl Settings {
     ) -> Result<Replica, String> {
         let identity = opened.identity.identity().clone();
         let mut config = NodeConfig {
-            newest: self.release.newest,
-            auto_upgrade: self.auto_upgrade,
-            first_level: if self.cluster.is_born_raised { Level::NEWEST } else { Level::FIRST },
+            newest: self.release.newest(),
+
             leader_pause: self.placing.pause,
             ..node_config(&self.cluster, &identity)
         };
@@ -178,7 +175,7 @@ impl Settings {
             .filter(|it| it.0 == identity.node)
             .for_each(|it| it.1 = self.address.clone());
         let life = identity.life;
-        let is_watched: bool = self.cluster.watches_runs && self.release.has_runs();
+        let is_watched: bool = self.cluster.watches_runs;
         let nonce = fork_seed(self.seed, "run", life) as u32;
         let begun =
             is_watched.then(|| kv_storage::runs::begin(&self.disk, &opened, nonce).ok()).flatten();
@@ -197,13 +194,12 @@ impl Settings {
         };
         let start = Start { seed, now, unix_time: wall_clock.at(now) };
         let node = Node::new(config, recovered, start).map_err(|wrong| wrong.to_string())?;
-        let releases = (self.release, self.releases.clone());
         let mut replica = Replica::new(
             node,
             opened,
             self.disk.clone(),
             peers,
-            releases,
+            self.release,
             token,
             self.probe.clone(),
         );
@@ -278,7 +274,7 @@ pub(in crate::kv) fn empty_identity(node: NodeId) -> Identity {
         map: None,
         life: 0,
         repair: None,
-        lock: Level::FIRST,
+        lock: FormatLevel::default(),
     }
 }
 
@@ -319,9 +315,9 @@ impl Server {
         } else {
             let opened = settings.open(fresh_incarnation, None)?;
             let identity = opened.identity.identity();
-            if identity.lock > settings.release.newest {
-                settings.release = Release::NEWEST;
-                settings.releases.set(server, Release::NEWEST);
+            if identity.lock > settings.release.newest() {
+                settings.release = Release::Current;
+                settings.releases.set(server, Release::Current);
             }
             if settings.founder.is_none() {
                 last_order = identity.incarnation;
@@ -475,9 +471,9 @@ impl Server {
                 if joiner.handle(now, input, out) {
                     self.start_node(now);
                     self.handle(now.as_nanos(), Input::Start, out);
-                } else if joiner.newest > self.settings.release.newest {
-                    self.settings.release = Release::NEWEST;
-                    self.settings.releases.set(self.settings.server, Release::NEWEST);
+                } else if joiner.newest > self.settings.release.newest() {
+                    self.settings.release = Release::Current;
+                    self.settings.releases.set(self.settings.server, Release::Current);
                 }
             }
             State::Running(running) => {
@@ -537,7 +533,7 @@ struct Joiner {
     router: Router,
     line: Line,
     /// The highest level that its release knows.
-    newest: Level,
+    newest: FormatLevel,
     call: Option<CallId>,
     /// Time of the next request; none once the answer is known.
     ask_at: Option<Instant>,
@@ -552,8 +548,8 @@ impl Joiner {
         let endpoints = (0..nodes + spares).map(ProcessId::Server).map(address_of).collect();
         let attempt_timeout = Duration::from_millis(500);
         let config = RouterConfig { attempt_timeout, ..RouterConfig::new(endpoints) };
-        let (router, line) = (Router::new(config, settings.seed), Line::new(Framing::Bare));
-        let (ask_at, newest) = (Some(Instant::ZERO), settings.release.newest);
+        let (router, line) = (Router::new(config, settings.seed), Line::new(Framing::WithContext));
+        let (ask_at, newest) = (Some(Instant::ZERO), settings.release.newest());
         Self { opened, router, line, newest, call: None, ask_at, storing: None, last_token }
     }
 
@@ -619,7 +615,7 @@ impl Joiner {
             Err(CallError::Refused(Refusal::Meta(MetaError::RemovedMember { .. }))) => {}
             // The cluster was upgraded while this server stood by. Its operator installs the new release, as told.
             Err(CallError::Refused(Refusal::Other { code: Refusal::UNKNOWN_LEVEL, .. })) => {
-                (self.newest, self.ask_at) = (Level::NEWEST, Some(now + JOIN_PAUSE));
+                (self.newest, self.ask_at) = (FormatLevel::NEWEST, Some(now + JOIN_PAUSE));
             }
             _ => self.ask_at = Some(now + JOIN_PAUSE),
         }

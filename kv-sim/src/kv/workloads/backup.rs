@@ -43,10 +43,6 @@ impl Workload for Backup {
         WorkloadKind { rate_per_client: Some(20.0), ..crashing("backup", 64) }
     }
 
-    fn is_typed(&self) -> bool {
-        true
-    }
-
     fn client(&self, scenario: &Scenario, boot: Boot) -> Box<dyn Caller> {
         let share = Share::new(scenario, &boot);
         let setup = Setup { timeout: PATIENCE, ..Setup::recorded(scenario, &share) };

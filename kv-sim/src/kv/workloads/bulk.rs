@@ -66,10 +66,6 @@ impl Workload for Bulk {
         }
     }
 
-    fn is_typed(&self) -> bool {
-        true
-    }
-
     fn leaves_nothing(&self) -> bool {
         true
     }

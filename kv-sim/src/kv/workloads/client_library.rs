@@ -34,20 +34,6 @@ impl Workload for ClientLibrary {
         application::kind(Scenario::CLIENT_LIBRARY, 6)
     }
 
-    fn check(&self, scenario: &Scenario) -> Result<(), String> {
-        match scenario.mixes_releases() {
-            true => Err(
-                "`client-library` needs leases, so it cannot be combined with `faults.exchange`"
-                    .into(),
-            ),
-            false => Ok(()),
-        }
-    }
-
-    fn is_typed(&self) -> bool {
-        true
-    }
-
     fn application(&self, scenario: &Scenario) -> Option<Application> {
         let application = Application::default();
         let (account_count, events) = (scenario.workload.keys, Arc::clone(&application.events));

@@ -44,14 +44,6 @@ impl Workload for Feeds {
         WorkloadKind { rate_per_client: Some(10.0), ..crashing(NAME, 12) }
     }
 
-    fn is_typed(&self) -> bool {
-        true
-    }
-
-    fn earlier_client_count(&self, _scenario: &Scenario) -> u16 {
-        0
-    }
-
     fn client(&self, scenario: &Scenario, boot: Boot) -> Box<dyn Caller> {
         let (mut share, scenario, seed) =
             (Share::new(scenario, &boot), scenario.clone(), boot.seed);

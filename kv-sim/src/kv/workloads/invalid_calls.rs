@@ -39,10 +39,6 @@ impl Workload for InvalidCalls {
         true
     }
 
-    fn is_typed(&self) -> bool {
-        true
-    }
-
     fn client(&self, scenario: &Scenario, boot: Boot) -> Box<dyn Caller> {
         let (share, mut pace) = (Share::new(scenario, &boot), Pace::new(scenario, &boot, "pace"));
         let (mut rng, own) = (Rng::fork(boot.seed, "operations", 0), scenario.clone());
@@ -118,7 +114,9 @@ async fn draw(store: &Store, key: &Key, rng: &mut Rng) -> Result<Call, CallError
             None,
         ),
         13 => Call::Admin(AdminRequest::Upgrade),
-        14 => Call::AddMember { incarnation: Incarnation(1), address, newest: FormatLevel::FIRST },
+        14 => {
+            Call::AddMember { incarnation: Incarnation(1), address, newest: FormatLevel::default() }
+        }
         15 => Call::Join { address, seeds: Vec::new() },
         16..19 => Call::ChangeKeyspace(KeyspaceChange::Drop("missing".into())),
         19 => Call::GetMany(vec![key]),

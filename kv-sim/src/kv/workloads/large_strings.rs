@@ -38,19 +38,6 @@ impl Workload for LargeStrings {
         WorkloadKind { uses: &[], ..WorkloadKind::new(NAME, 1) }
     }
 
-    /// A client of an earlier release is refused the draft of a chunked string, and does without.
-    fn breaks_rules(&self) -> bool {
-        true
-    }
-
-    fn is_typed(&self) -> bool {
-        true
-    }
-
-    fn earlier_client_count(&self, scenario: &Scenario) -> u16 {
-        scenario.workload.clients / 2
-    }
-
     fn client(&self, scenario: &Scenario, boot: Boot) -> Box<dyn Caller> {
         let (rng, mut share) = (Rng::fork(boot.seed, "operations", 0), Share::new(scenario, &boot));
         let own: Scenario = scenario.clone();

@@ -42,14 +42,6 @@ impl Workload for Locks {
         crashing("locks", 2)
     }
 
-    fn is_typed(&self) -> bool {
-        true
-    }
-
-    fn earlier_client_count(&self, _scenario: &Scenario) -> u16 {
-        0
-    }
-
     fn client(&self, scenario: &Scenario, boot: Boot) -> Box<dyn Caller> {
         let (share, rng) = (Share::new(scenario, &boot), Rng::fork(boot.seed, "operations", 0));
         // The probes must know the outcome of each change to their keyspace.

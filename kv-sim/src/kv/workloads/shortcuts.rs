@@ -45,17 +45,6 @@ impl Workload for Shortcut {
         }
     }
 
-    fn check(&self, scenario: &Scenario) -> std::result::Result<(), String> {
-        match scenario.mixes_releases() {
-            true => Err(format!("\"{}\" needs servers of this release only", self.kind().name)),
-            false => Ok(()),
-        }
-    }
-
-    fn is_typed(&self) -> bool {
-        true
-    }
-
     fn client(&self, scenario: &Scenario, boot: Boot) -> Box<dyn Caller> {
         let (rng, share) = (Rng::fork(boot.seed, "operations", 0), Share::new(scenario, &boot));
         let (own, kind): (Scenario, Self) = (scenario.clone(), *self);

@@ -65,10 +65,6 @@ impl Workload for Time {
         ))
     }
 
-    fn is_typed(&self) -> bool {
-        true
-    }
-
     fn moves_clocks(&self) -> bool {
         true
     }

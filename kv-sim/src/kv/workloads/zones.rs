@@ -48,14 +48,6 @@ impl Workload for Zones {
         }
     }
 
-    fn is_typed(&self) -> bool {
-        true
-    }
-
-    fn earlier_client_count(&self, _scenario: &Scenario) -> u16 {
-        0
-    }
-
     fn zone(&self, scenario: &Scenario, server: ProcessId) -> Option<&'static str> {
         (server < ProcessId::Server(scenario.cluster.nodes)).then(|| zone_of(server))
     }

@@ -184,19 +184,10 @@ impl Router {
         let is_expired = refusal == Refusal::SessionExpired;
         match step.request {
             TxnRequest::Beat | TxnRequest::Rollback => self.drop_step(id),
-            TxnRequest::Confirm if matches!(refusal, Refusal::InvalidStep { .. }) => {
-                self.on_confirm_unknown(handle)
-            }
             // The gets of these keys will report the cause.
             TxnRequest::Fetch(_) if self.is_prefetching(handle) => {
                 self.drop_step(id);
                 self.go_on(handle);
-            }
-            TxnRequest::Fetch(ref fetch) if self.locks_claims(handle, fetch) => {
-                self.on_claims_refused(id, (handle, shard), fetch.keys.clone());
-            }
-            TxnRequest::Fetch(ref fetch) if matches!(refusal, Refusal::InvalidStep { .. }) => {
-                self.on_fetch_unknown(id, handle, fetch.keys.clone());
             }
             TxnRequest::Commit { request, .. } if job.arrived_max() > 1 => {
                 if matches!(refusal, Refusal::NoSpace { .. } | Refusal::Diverged { .. }) {

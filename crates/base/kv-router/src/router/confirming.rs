@@ -36,7 +36,7 @@ impl Router {
     /// Begins to commit a transaction without a log entry, if that is possible. Returns whether it is.
     pub(super) fn commits_unlogged(&mut self, handle: TxnHandle, shard_count: u32) -> bool {
         let Some(txn) = self.txns.get_mut(&handle) else { return false };
-        if txn.has_writes() || txn.needs_log {
+        if txn.has_writes() {
             return false;
         }
         if txn.has_only_read_drafts() {
@@ -74,14 +74,6 @@ impl Router {
         self.roll_back(handle);
         self.end_call(handle, Ok(Answer::Committed { commit_ts: None }));
         self.end(handle);
-    }
-
-    /// A leader speaks protocol 11 or older, so the commit goes through the logs.
-    pub(super) fn on_confirm_unknown(&mut self, handle: TxnHandle) {
-        self.drop_steps(handle);
-        let Some(txn) = self.txns.get_mut(&handle) else { return };
-        (txn.phase, txn.needs_log) = (Phase::Open, true);
-        self.commit(handle);
     }
 }
 

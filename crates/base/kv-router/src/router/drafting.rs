@@ -9,7 +9,6 @@ use core::mem;
 use core::time::Duration;
 
 use kv_types::id::{ShardId, Timestamp};
-use kv_types::level::FormatLevel;
 use kv_types::op::{Found, KEY_BYTES_MAX, Key, Value};
 use kv_types::read::{Fetch, Fetched, Need, Newest, Run};
 use kv_types::ring;
@@ -150,7 +149,6 @@ impl Router {
         (handle, shard, grant): (TxnHandle, ShardId, Grant),
         keys: &[Key],
         fetched: Fetched,
-        level: FormatLevel,
     ) {
         let Some(txn) = self.take_grant(handle, shard, grant) else { return };
         match txn.drafts.plan.as_mut().and_then(|plan| plan.prefetched.as_mut()) {
@@ -159,19 +157,8 @@ impl Router {
                 prefetched
                     .extend(heads.filter_map(|(key, head)| Some((key.clone(), plain_read(head)?))));
             }
-            None => txn.drafts.add(shard, keys, fetched, level),
+            None => txn.drafts.add(shard, keys, fetched),
         }
-        self.go_on(handle);
-    }
-
-    /// The leader does not know the step, so the operations on these keys go there one by one.
-    pub(super) fn on_fetch_unknown(&mut self, id: CallId, handle: TxnHandle, keys: Vec<Key>) {
-        self.drop_step(id);
-        self.txns
-            .get_mut(&handle)
-            .into_iter()
-            .zip([keys])
-            .for_each(|(txn, keys)| txn.drafts.undrafted.extend(keys));
         self.go_on(handle);
     }
 

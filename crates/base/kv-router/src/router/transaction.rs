@@ -10,7 +10,6 @@ use core::mem;
 use core::time::Duration;
 
 use kv_types::id::{SessionId, ShardId};
-use kv_types::level::FormatLevel;
 use kv_types::op::{Found, Key, Value};
 use kv_types::read::Run;
 use kv_types::ring;
@@ -277,13 +276,12 @@ impl Router {
                     None => {}
                 }
             }
-            (TxnRequest::Fetch(fetch), TxnReply::Fetched { grant, fetched }) => {
+            (
+                TxnRequest::Fetch(fetch),
+                TxnReply::Fetched { grant, fetched } | TxnReply::FetchedAt { grant, fetched, .. },
+            ) => {
                 self.drop_step(id);
-                self.on_fetched((handle, shard, grant), &fetch.keys, *fetched, FormatLevel::FIRST);
-            }
-            (TxnRequest::Fetch(fetch), TxnReply::FetchedAt { grant, fetched, level }) => {
-                self.drop_step(id);
-                self.on_fetched((handle, shard, grant), &fetch.keys, *fetched, level);
+                self.on_fetched((handle, shard, grant), &fetch.keys, *fetched);
             }
             (TxnRequest::Fetch(_), TxnReply::Busy) => {
                 self.drop_step(id);

@@ -57,8 +57,7 @@ impl Router {
             return false;
         }
         let Some(txn) = self.txns.get_mut(&handle) else { return false };
-        let Some(Claims { values, unlocked, locks_singly, duplicate }) = txn.claims.as_deref_mut()
-        else {
+        let Some(Claims { values, unlocked, duplicate }) = txn.claims.as_deref_mut() else {
             // A put without an indexed value needs no transaction.
             return !self.withdraw_prediction(handle);
         };
@@ -68,9 +67,10 @@ impl Router {
         let mut locks_next = !unlocked.is_empty();
         planted!(ProbeBeforeClaim, locks_next &= values.is_empty());
         if locks_next {
-            let count: usize = if *locks_singly { 1 } else { STEP_KEYS_MAX };
-            let locks: Vec<(ShardId, Vec<Key>)> =
-                unlocked.iter_mut().map(|(shard, keys)| (*shard, take_last(keys, count))).collect();
+            let locks: Vec<(ShardId, Vec<Key>)> = unlocked
+                .iter_mut()
+                .map(|(shard, keys)| (*shard, take_last(keys, STEP_KEYS_MAX)))
+                .collect();
             for (shard, keys) in locks {
                 self.lock_claims(handle, shard, keys);
             }
@@ -104,27 +104,6 @@ impl Router {
         }
         let fetch = Fetch { keys, need: None, waits: true };
         self.send_own_step(handle, shard, TxnRequest::Fetch(fetch.into()));
-    }
-
-    /// Returns whether a request was sent by [`Router::lock_claims`].
-    pub(super) fn locks_claims(&self, handle: TxnHandle, fetch: &Fetch) -> bool {
-        let is_checking: bool = self.txns.get(&handle).is_some_and(|txn| txn.claims.is_some());
-        is_checking && fetch.need.is_none()
-    }
-
-    /// Nodes of 0.3.0 let a user whose permissions cover only a prefix lock just one claim per step.
-    pub(super) fn on_claims_refused(
-        &mut self,
-        id: CallId,
-        (handle, shard): (TxnHandle, ShardId),
-        keys: Vec<Key>,
-    ) {
-        self.drop_step(id);
-        if let Some(claims) = self.txns.get_mut(&handle).and_then(|txn| txn.claims.as_mut()) {
-            claims.locks_singly = true;
-            claims.unlocked.entry(shard).or_default().extend(keys);
-        }
-        self.go_on(handle);
     }
 
     /// Finds the values that a transaction must claim under a schema. Returns false while it waits for some.

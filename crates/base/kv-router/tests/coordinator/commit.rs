@@ -78,27 +78,6 @@ fn transaction_that_did_nothing_needs_no_node() {
 }
 
 #[test]
-fn reads_are_confirmed_through_the_logs_if_a_leader_is_of_an_older_release() {
-    let mut harness = Harness::for_transactions();
-    let txn = harness.begin();
-    harness.step(txn, get(2)).unwrap();
-    harness.step(txn, get(1)).unwrap();
-    let call = harness.start(txn, TxnOp::Commit);
-    let confirms = harness.take_steps();
-    assert!(confirms.len() == 2 && confirms.iter().all(|sent| sent.step == TxnRequest::Confirm));
-    harness.answer(&confirms[0], TxnReply::Alive);
-    let refusal = confirms[1].body.clone().for_version(11).unwrap_err();
-    harness.reply(&confirms[1], ClientReply::Refused(refusal));
-    let prepare = harness.only_step();
-    assert!(is_prepare(&prepare) && prepare.shard == ShardId(1), "{prepare:?}");
-    harness.answer(&prepare, good_reply(&prepare));
-    let commit = harness.only_step();
-    assert!(is_commit(&commit) && commit.shard == ShardId(2), "{commit:?}");
-    harness.answer(&commit, good_reply(&commit));
-    assert_eq!(harness.result(call), Ok(Answer::Committed { commit_ts: None }));
-}
-
-#[test]
 fn abort_of_a_prepare_rolls_the_others_back_and_nothing_is_decided() {
     let mut harness = Harness::for_transactions();
     let txn = harness.over_three_shards();

@@ -30,13 +30,6 @@ impl Step {
     /// Returns `None` for an outcome query, the only other request that a coordinator may send.
     fn parse(request: &Sent) -> Option<Self> {
         let (shard, txn, grant, step, until) = match request.body.clone() {
-            ClientRequest::TxnUntil { shard, txn, grant, step, until, .. } => {
-                (shard, txn, grant, *step, Some(until))
-            }
-            ClientRequest::Txn { shard, txn, age, grant, step, .. } => {
-                assert_eq!(age, AGE);
-                (shard, txn, grant, step, None)
-            }
             ClientRequest::TxnWith(with) => {
                 assert_eq!(with.age, AGE);
                 (with.shard, with.txn, with.grant, with.step, with.until)

@@ -61,8 +61,6 @@ impl Leader {
                 self.probed_count += values.len();
                 return ClientReply::Page(Page::default());
             }
-            ClientRequest::Txn { step, .. } => (step, false),
-            ClientRequest::TxnChecked { step, .. } => (step, true),
             ClientRequest::TxnWith(with) => (&with.step, with.checked > 0),
             other => panic!("unexpected request {other:?}"),
         };

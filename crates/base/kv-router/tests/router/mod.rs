@@ -577,7 +577,11 @@ impl Harness {
 fn a_node_that_asks_to_join_while_the_cluster_forms_asks_again() {
     let mut harness = Harness::ready();
     let (incarnation, address) = (Incarnation(4), Address("n4".into()));
-    harness.call(Call::AddMember { incarnation, address, newest: kv_types::level::Level::NEWEST });
+    harness.call(Call::AddMember {
+        incarnation,
+        address,
+        newest: kv_types::level::FormatLevel::NEWEST,
+    });
     let first: Sent = harness.sent();
     let refusal = Refusal::Meta(kv_types::cluster::MetaError::NotFormed);
     harness.refuse(&first, refusal);

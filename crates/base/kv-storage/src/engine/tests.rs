@@ -312,7 +312,7 @@ fn value_of_a_later_version_stops_the_engine() {
 fn small_entries_with_large_effects_take_bounded_memory() {
     let (disk, shard) = (SimDisk::new(), ShardId(1));
     let mut engine = open(&disk);
-    let raise = Command::Level(FormatLevel::VALUES).encode().into();
+    let raise = Command::Level(FormatLevel::NEWEST).encode().into();
     let raise = Entry { payload: raise, ..write_entry(1, WriteOp::Delete { key: key(0, b"") }) };
     let ops = [StringOp::SetBit(8 << 22, true), StringOp::Take].map(Op::String);
     let update = |(index, op): (u64, Op)| {

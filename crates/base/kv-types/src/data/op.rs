@@ -15,7 +15,6 @@ use serde::{Deserialize, Serialize};
 
 use crate::etcd;
 use crate::id::{KeyspaceId, Timestamp};
-use crate::level::FormatLevel;
 use crate::values::op::Op;
 use crate::values::output::Done;
 pub use key::{KEY_BYTES_MAX, Key, VALUE_BYTES_MAX, Value};
@@ -177,16 +176,6 @@ pub enum WriteOp {
 }
 
 impl WriteOp {
-    /// The lowest level whose logs may hold this write. There is no wildcard, so a new write must choose one.
-    pub(crate) fn level(&self) -> FormatLevel {
-        match self {
-            Self::Put { .. } | Self::Delete { .. } | Self::Cas { .. } => FormatLevel::FIRST,
-            Self::Update { op, .. } => op.level(),
-            Self::Revise { .. } => FormatLevel::ETCD,
-            Self::Etcd { .. } => FormatLevel::ETCD_HISTORY,
-        }
-    }
-
     /// The key that is written.
     pub fn key(&self) -> &Key {
         match self {
@@ -215,10 +204,11 @@ impl WriteOp {
         }
     }
 
-    /// Returns whether a shard of the first level can carry out the write.
+    /// Returns whether it is an untyped write to the default keyspace, whose log entry needs only a timestamp.
     #[doc(hidden)]
     pub fn is_plain(&self) -> bool {
-        self.level() == FormatLevel::FIRST && self.key().keyspace == KeyspaceId::DEFAULT
+        matches!(self, Self::Put { .. } | Self::Delete { .. } | Self::Cas { .. })
+            && self.key().keyspace == KeyspaceId::DEFAULT
     }
 }
 

@@ -13,7 +13,6 @@ use crate::eventual::{Cells, Probe, Span, Sum};
 use crate::feed::Changes;
 use crate::feed::Position;
 use crate::id::{KeyspaceId, Timestamp};
-use crate::level::FormatLevel;
 use crate::op::{Found, Key, KeyRange, Page, PageLimit};
 use crate::values::{Datum, Moment, Op, Script, Trial, ValueError};
 use crate::{codec, etcd};
@@ -38,11 +37,6 @@ pub struct Run {
 }
 
 impl Run {
-    /// The lowest level that knows all of its operations.
-    pub(crate) fn level(&self) -> FormatLevel {
-        self.ops.iter().map(Op::level).fold(self.earlier.level(), FormatLevel::max)
-    }
-
     /// Returns whether the operations may change the key.
     #[doc(hidden)]
     pub fn is_update(&self) -> bool {

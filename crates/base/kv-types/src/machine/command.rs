@@ -26,8 +26,7 @@ use crate::zones::ZoneChange;
 /// A command in a log entry, for the state machine to carry out.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Command {
-    /// Does nothing. It is the first entry of a new leader, which lets it commit the entries before
-    /// it (Raft paper, section 8).
+    /// Does nothing.
     Noop,
     /// A client's write.
     Write {
@@ -45,7 +44,7 @@ pub enum Command {
     /// appended; the machine only remembers them.
     Configuration(Configuration),
     /// In the meta group: lets the leader that proposed it issue timestamps up to a new bound
-    /// ([`oracle`](crate::oracle)).
+    /// ([`oracle`](crate::oracle)). Only old logs have it.
     RaiseBound(Raise),
     /// Ends reads below the watermark: versions that only such a read could see may be dropped. A
     /// watermark below the current one changes nothing.
@@ -90,9 +89,10 @@ pub enum Command {
         txns: Vec<TxnId>,
     },
     /// Raises the level of the shard: from this entry on its forms may appear. A level that is not
-    /// higher changes nothing.
+    /// higher changes nothing. It is also the first entry of a new leader, which lets it commit the entries
+    /// before it (Raft paper, section 8).
     Level(FormatLevel),
-    /// A client's write that is typed, or in a named keyspace. Since level 1.
+    /// A client's write that is typed, or in a named keyspace.
     Update {
         /// Its identity over all retries.
         request: RequestId,
@@ -101,27 +101,27 @@ pub enum Command {
         /// Its time, with the commit timestamp.
         moment: Moment,
     },
-    /// Removes some rows that no read can see. Since level 1.
+    /// Removes some rows that no read can see.
     Sweep {
         /// The version of the tombstones, and the time by which expiry is judged.
         commit_ts: Timestamp,
     },
-    /// In the meta group: changes a keyspace. Since level 1.
+    /// In the meta group: changes a keyspace.
     ChangeKeyspace {
         /// Its identity over all retries.
         request: RequestId,
         /// The change.
         change: KeyspaceChange,
     },
-    /// Replaces the catalog, if this one has a higher version. Since level 1.
+    /// Replaces the catalog, if this one has a higher version.
     Catalog(Arc<Catalog>),
-    /// An entry of a node's own log. Since level 1.
+    /// An entry of a node's own log.
     Local(Box<LocalCommand>),
-    /// Replaces the schema, if this one has a higher version. Since level 2.
+    /// Replaces the schema, if this one has a higher version.
     Schema(Arc<Schema>),
-    /// [`Self::RaiseBound`] that may skip an outage ([`cluster_time`](crate::cluster_time)). Since level 4.
+    /// [`Self::RaiseBound`] that may skip an outage ([`cluster_time`](crate::cluster_time)).
     RaiseTime(TimedRaise),
-    /// Advances the clock of the etcd API's leases, and revokes those that have expired. Since level 4.
+    /// Advances the clock of the etcd API's leases, and revokes those that have expired.
     ExpireLeases {
         /// The etcd keyspace.
         keyspace: KeyspaceId,
@@ -193,22 +193,22 @@ pub enum MetaCommand {
         /// The configuration of the shard.
         configuration: Configuration,
     },
-    /// Sets the number of replicas that each shard is to have. Since level 1.
+    /// Sets the number of replicas that each shard is to have.
     SetReplicas {
         /// The number.
         count: u32,
     },
-    /// Tells where members are. Since level 1.
+    /// Tells where members are.
     Locate {
         /// Members with their addresses. Those that are not members are ignored.
         addresses: Vec<(NodeId, Address)>,
     },
-    /// Lets a leaving member go: it has handed over its cells, or they are given up. Since level 1.
+    /// Lets a leaving member go: it has handed over its cells, or they are given up.
     Emptied {
         /// The member.
         id: NodeId,
     },
-    /// Changes the zones. Since level 3.
+    /// Changes the zones.
     Zones(ZoneChange),
 }
 
@@ -237,38 +237,29 @@ impl Command {
         }
     }
 
-    /// The least level of a shard whose log may hold the command.
+    /// The least level of a shard to which a leader may propose the command. There is no wildcard, so a new command
+    /// must choose. So must a new operation inside of an existing one.
     pub fn level(&self) -> FormatLevel {
         match self {
-            Self::Write { op, .. } => op.level(),
+            Self::Level(level) => *level,
             Self::Noop
+            | Self::Write { .. }
+            | Self::Meta(_)
             | Self::Configuration(_)
             | Self::RaiseBound(_)
             | Self::RaiseWatermark { .. }
+            | Self::Prepare { .. }
+            | Self::Decide { .. }
             | Self::Finish { .. }
-            | Self::Forget { .. } => FormatLevel::FIRST,
-            // Their leader has checked each script when it took the step, which spares decoding them again.
-            Self::Prepare { .. } | Self::Decide { .. } => FormatLevel::FIRST,
-            Self::RaiseTime(_) => FormatLevel::TIME_STEPS,
-            Self::ExpireLeases { .. } => FormatLevel::ETCD_HISTORY,
-            Self::Level(level) => *level,
-            Self::Update { op, .. } => op.level().max(FormatLevel::VALUES),
-            Self::Sweep { .. } | Self::Local(_) => FormatLevel::VALUES,
-            Self::ChangeKeyspace { change, .. } => change.level(),
-            Self::Catalog(catalog) => catalog.level(),
-            Self::Schema(schema) => schema.level(),
-            Self::Meta(command) => match command {
-                MetaCommand::Bootstrap { .. }
-                | MetaCommand::OpenSession { .. }
-                | MetaCommand::AddMember { .. }
-                | MetaCommand::RemoveMember { .. }
-                | MetaCommand::ReplaceMember { .. }
-                | MetaCommand::Placed { .. } => FormatLevel::FIRST,
-                MetaCommand::SetReplicas { .. }
-                | MetaCommand::Locate { .. }
-                | MetaCommand::Emptied { .. } => FormatLevel(1),
-                MetaCommand::Zones(_) => FormatLevel::ZONES,
-            },
+            | Self::Forget { .. }
+            | Self::Update { .. }
+            | Self::Sweep { .. }
+            | Self::ChangeKeyspace { .. }
+            | Self::Catalog(_)
+            | Self::Local(_)
+            | Self::Schema(_)
+            | Self::RaiseTime(_)
+            | Self::ExpireLeases { .. } => FormatLevel::OLDEST,
         }
     }
 
@@ -297,22 +288,6 @@ impl Command {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::id::SessionId;
-
-    #[test]
-    fn level_of_a_command_is_that_of_its_content() {
-        let session = SessionId { opened_ts: Timestamp(1), nonce: 1 };
-        let request = RequestId { session, sequence: 1, acked_below: 1 };
-        let mut catalog = Catalog::default();
-        for (change, level) in [
-            (KeyspaceChange::Create("a".into(), Vec::new()), FormatLevel::VALUES),
-            (KeyspaceChange::Retire("a".into()), FormatLevel::UNDROP),
-        ] {
-            catalog.change(change.clone()).unwrap();
-            assert_eq!(Command::ChangeKeyspace { request, change }.level(), level);
-            assert_eq!(Command::Catalog(catalog.clone().into()).level(), level);
-        }
-    }
 
     #[test]
     fn commands_of_later_versions_are_told_from_those_that_are_known() {
@@ -325,7 +300,7 @@ mod tests {
         assert_eq!(found(&[1, 0]), "a command of version 2");
         assert_eq!(found(&[0, LAST_KIND + 1]), "a command of kind 19");
         let later = Command::Level(FormatLevel(FormatLevel::NEWEST.0 + 1)).encode();
-        assert!(found(&later).contains("level 5 is unknown"), "{}", found(&later));
+        assert!(found(&later).contains("is unknown"), "{}", found(&later));
         // An unknown command of the meta group.
         assert!(found(&[0, 2, 99]).starts_with("a command with an unknown part"));
     }

@@ -15,7 +15,6 @@ use super::Machine;
 use super::view::ReadView;
 use super::writer::{DUE_STEP_MS, Writer, numbered, of_due_key};
 use crate::id::{KeyspaceId, Timestamp};
-use crate::level::FormatLevel;
 use crate::op::{Key, KeyRange, PageLimit};
 use crate::values::Datum;
 
@@ -97,7 +96,7 @@ impl<V: ReadView> Writer<'_, V> {
     /// Counts the next keys that were stored before the level. Must come before all writes of the entry, which the view
     /// does not show.
     pub(super) fn count_old_keys(&mut self) -> Result<(), V::Error> {
-        while self.level >= FormatLevel::KEY_COUNTS
+        while self.level.counts_keys()
             && let Some(start) = self.ledger.counts.uncounted.clone()
         {
             let (keyspace, catalog) = (start.keyspace, self.ledger.catalog.clone());

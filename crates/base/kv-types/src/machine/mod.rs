@@ -40,6 +40,7 @@ mod inspect;
 mod ledger;
 pub(crate) mod local;
 mod meta;
+mod old_rules;
 mod query;
 mod quota;
 mod requests;
@@ -197,11 +198,13 @@ impl Machine {
         let sessions = sessions.sessions().map(|(id, session)| Part::Session(*id, session));
         let prepared = prepared.iter().map(|(txn, prepared)| Part::Prepared(*txn, prepared));
         let decided = decided.iter().map(|(txn, decided)| Part::Decided(*txn, decided));
-        let level = Some(self.level).filter(|level| *level > FormatLevel::FIRST).map(Part::Level);
-        let ledger = (self.level >= FormatLevel::VALUES).then_some(Part::Ledger(&self.ledger));
+        let level = self.level.has_ledger().then_some(Part::Level(self.level));
+        let ledger = self.level.has_ledger().then_some(Part::Ledger(&self.ledger));
         let parts = sessions.chain(prepared).chain(decided).chain(level).chain(ledger);
         let counts = &self.ledger.counts;
-        let counts = (self.level >= FormatLevel::KEY_COUNTS)
+        let counts = self
+            .level
+            .counts_keys()
             .then(|| Part::KeyCounts(counts.stored.clone(), counts.uncounted.clone()));
         let gaps = Some(&self.ledger.gaps).filter(|gaps| !gaps.all().is_empty());
         parts
@@ -238,8 +241,7 @@ impl Machine {
             codec::decode(take_part(&mut rest)?)?;
         let mut sessions = SessionTable::with_floor(floor);
         let mut transactions = Transactions::default();
-        let mut level =
-            if planted!(HashRuleAtRestart) { FormatLevel::NEWEST } else { FormatLevel::FIRST };
+        let mut level = FormatLevel::default();
         // The first part has a form of its own; all others name their kind.
         while !rest.is_empty() {
             match codec::decode::<Part>(take_part(&mut rest)?)? {
@@ -470,7 +472,7 @@ impl Machine {
             }
             Command::Configuration(configuration) => {
                 // The outcome does not contain the configuration, so it is hashed here.
-                match self.hashes_state() {
+                match self.level.hashes_state() {
                     true => Digest(&mut hashed).configuration(&configuration),
                     false => codec::encode_into(&configuration, &mut hashed),
                 }
@@ -509,7 +511,7 @@ impl Machine {
             (Query::Run(run), _) => {
                 let keyspace = self.ledger.catalog.get(run.key.keyspace);
                 let default_ttl_ms = keyspace.and_then(|it| it.setting(Setting::DefaultTtlMs));
-                query::try_out(view, run, at, self.level, default_ttl_ms)
+                query::try_out(view, run, at, default_ttl_ms)
             }
             (Query::Quotas(writes), _) => self.check_quotas(view, writes),
             _ => answer(view, query, at),
@@ -538,13 +540,8 @@ impl Machine {
         Ok(batch)
     }
 
-    /// Returns whether the hash covers the state itself. At the first level it covers encodings.
-    fn hashes_state(&self) -> bool {
-        self.level >= FormatLevel::STATE_HASH
-    }
-
     fn roll_hash(&mut self, mut hashed: Vec<u8>, batch: &WriteBatch, outcome: &Outcome) {
-        if self.hashes_state() {
+        if self.level.hashes_state() {
             Digest(&mut hashed).entry(self.applied, batch, outcome);
             Digest(&mut hashed).ledger(&self.ledger);
         } else {

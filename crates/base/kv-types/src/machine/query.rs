@@ -20,7 +20,6 @@ use super::view::{ReadView, StoredPage, joined, with_rows};
 use crate::feed::Question;
 use crate::id::{KeyspaceId, LogIndex, ShardId, Timestamp};
 use crate::index::Select;
-use crate::level::FormatLevel;
 use crate::op::{Direction, Found, Key, KeyRange, Page, PageLimit, Row, Value};
 use crate::read::{Answer, Fetch, Inspection, Lookup, Run};
 use crate::txn::TxnWrite;
@@ -149,7 +148,7 @@ pub fn answer<V: ReadView>(view: &V, query: &Query, at: Timestamp) -> Result<Ans
         | Query::Selects(..)
         | Query::Quotas(_)
         | Query::Gets(_) => Ok(Answer::Refused(ValueError::broken())),
-        Query::Run(run) => try_out(view, run, at, FormatLevel::FIRST, None),
+        Query::Run(run) => try_out(view, run, at, None),
         Query::Fetch(fetch) => Ok(Answer::Fetched(fetch::answer(view, fetch)?.into())),
         Query::List { range, limit, string_bytes_max, direction } => {
             let page = match direction {
@@ -236,7 +235,6 @@ pub(super) fn try_out<V: ReadView>(
     view: &V,
     run: &Run,
     at: Timestamp,
-    level: FormatLevel,
     default_ttl_ms: Option<u64>,
 ) -> Result<Answer, V::Error> {
     let Run { key, earlier, ops, moment } = run;
@@ -245,8 +243,7 @@ pub(super) fn try_out<V: ReadView>(
         return Ok(Answer::NeedsTime { next: None });
     }
     with_rows(view, at, |fetch| {
-        match Slot::behind(earlier, (key.keyspace, head), fetch, moment.unwrap_or_default(), level)
-        {
+        match Slot::behind(earlier, (key.keyspace, head), fetch, moment.unwrap_or_default()) {
             Ok(mut slot) => {
                 slot.version = version;
                 slot.default_ttl_ms = default_ttl_ms;

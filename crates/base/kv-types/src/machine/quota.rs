@@ -50,7 +50,6 @@ impl Machine {
             let moment: Moment = first.map_or_else(|| self.newest.into(), |(moment, _)| *moment);
             let sizes = with_rows(view, Timestamp::MAX, |fetch| {
                 let mut slot = Slot::open((key.keyspace, head), fetch, moment, work_left)?;
-                slot.level = self.level;
                 slot.commit(write.value.clone(), script.as_ref())?;
                 work_left = slot.work_left();
                 if slot.is_changed() && self.ledger.derived.has_feed_with_values(key.keyspace) {

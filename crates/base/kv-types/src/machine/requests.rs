@@ -138,7 +138,7 @@ impl Machine {
             self.ledger.access.clone().unwrap_or_else(|| Access::first(was_open).into());
         let mut catalog: Catalog = Catalog::clone(&self.ledger.catalog);
         let mut access: Access = before.changed(change, &mut catalog)?;
-        if self.level >= crate::level::FormatLevel::ACCESS_EXTRAS {
+        if self.level.revokes_login_tokens() {
             access.revoke_stale_login_tokens(&before);
         }
         self.ledger.catalog = catalog.into();

@@ -18,7 +18,6 @@ use crate::access::Access;
 use crate::cluster_time::TimeRecord;
 use crate::id::{KeyspaceId, Timestamp};
 use crate::keyspace::{Catalog, Hold, Usage};
-use crate::level::FormatLevel;
 use crate::zones::Zones;
 
 /// The least space of old versions for which an idle shard keeps its time going.
@@ -65,7 +64,7 @@ impl Machine {
         if let Some(local) = &self.local {
             return Some(Summary { local: Some(local.summary().into()), ..Summary::default() });
         }
-        if self.level < FormatLevel::VALUES {
+        if !self.level.has_ledger() {
             return None;
         }
         let ledger = &self.ledger;
@@ -104,7 +103,7 @@ impl Machine {
                 || !ledger.garbage.is_empty()
                 || !ledger.dropped.is_empty()
                 || ledger.derived.has_work()
-                || (self.level >= FormatLevel::KEY_COUNTS && ledger.counts.uncounted.is_some()),
+                || (self.level.counts_keys() && ledger.counts.uncounted.is_some()),
             due_ms,
             awaits_watermark,
             local: None,
@@ -124,7 +123,7 @@ impl Machine {
     /// Remembers the gap before the next write, if there is one.
     pub(super) fn note_gap(&mut self, commit_ts: Timestamp) {
         let gap = Gap::between(self.newest, commit_ts);
-        let Some(gap) = gap.filter(|_| self.level >= FormatLevel::TIME_STEPS) else { return };
+        let Some(gap) = gap.filter(|_| self.level.skips_gaps()) else { return };
         let floors = self.other_watermarks().into_iter().map(|(_, floor)| floor);
         let oldest_result = self.ledger.gaps.before(self.newest, RESULT_MS_MAX);
         let needed_from = floors.fold(self.watermark().min(oldest_result), Timestamp::min);
@@ -155,7 +154,7 @@ impl Machine {
 
     /// The keyspaces whose versions are not kept by [`Machine::watermark`], with their own watermarks.
     pub fn other_watermarks(&self) -> Vec<(KeyspaceId, Timestamp)> {
-        if self.level < FormatLevel::VALUES {
+        if !self.level.has_ledger() {
             return Vec::new();
         }
         let named = self.ledger.catalog.keyspaces.iter().map(|keyspace| keyspace.id);

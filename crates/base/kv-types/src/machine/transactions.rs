@@ -40,7 +40,6 @@ use super::sessions::{Remembered, Seen};
 use super::writer::{Source, Writer};
 use super::{Machine, ReadView, WriteBatch};
 use crate::id::{RequestId, ShardId, Timestamp};
-use crate::level::FormatLevel;
 use crate::storage::outcome::Outcome;
 use crate::txn::{Decided, Decision, Part, Prepared, TxnId, TxnOutcome, TxnWrite};
 
@@ -209,7 +208,7 @@ impl Machine {
         self.newest = self.newest.max(commit_ts);
         // A client may send several writes of one key. The last one counts, because a key has one
         // value at one timestamp.
-        let has_scripts = self.level >= FormatLevel::VALUES;
+        let has_scripts = self.level.runs_scripts();
         let key = |write: &TxnWrite| if has_scripts { write.target() } else { write.key.clone() };
         let writes: BTreeMap<_, _> = writes.into_iter().map(|write| (key(&write), write)).collect();
         let mut writer =

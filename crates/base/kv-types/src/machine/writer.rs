@@ -178,7 +178,7 @@ impl<'a, V: ReadView> Writer<'a, V> {
         let has_feed: bool = self.ledger.derived.feeds.contains_key(&key.keyspace);
         with_rows(self.view, Timestamp::MAX, |fetch| {
             let mut slot = Slot::open((key.keyspace, old), fetch, moment, self.work_left)?;
-            slot.level = self.level;
+            slot.chunks_strings = self.level.chunks_strings();
             if has_feed {
                 slot.keep_journal();
             }
@@ -249,7 +249,7 @@ impl<'a, V: ReadView> Writer<'a, V> {
         if let Some(before) = before.filter(|before| before.is_record || head.is_none()) {
             freed += before.bytes + key.bytes.len() as u64 + ROW_BYTES;
         }
-        if freed > 0 && self.level >= FormatLevel::VALUES {
+        if freed > 0 && self.level.has_ledger() {
             self.ledger.free(keyspace, freed, self.commit_ts);
         }
         self.batch.writes.push(VersionedWrite { key, version: self.commit_ts, value: head });

@@ -587,10 +587,8 @@ impl Findings {
             self.add((Note, Topic::Move), &[], format!("replicas of {moving} are moving"), advice);
         }
         let releases: BTreeSet<&str> = all.reports().map(|it| it.host.software.as_str()).collect();
-        let has_first_release = all.reports().any(|report| report.unix_ms.is_none());
-        if releases.len() > 1 || has_first_release {
-            let caveat = if has_first_release { "; 0.1.0 reports no latencies" } else { "" };
-            let text = format!("some members run an earlier release{caveat}");
+        if releases.len() > 1 {
+            let text = "some members run an earlier release".into();
             let advice = "Finish the upgrade; 'kv cluster upgrade --check' lists the releases.";
             self.add((Note, Topic::Release), &[], text, advice);
         }

@@ -20,7 +20,7 @@ pub const RECENT_SECONDS: usize = 3;
 /// The time without an answer after which a link counts as cut: longer than an election.
 pub(super) const SILENCE_MICROS: u64 = 1_500_000;
 
-/// A node's report of its recent activity, which complements its status. It is empty for a node of the first release.
+/// A node's report of its recent activity, which complements its status.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 #[non_exhaustive]

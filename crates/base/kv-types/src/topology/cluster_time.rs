@@ -190,7 +190,7 @@ pub struct ClusterTime {
 }
 
 impl ClusterTime {
-    /// All that a node before release 0.5.0 can tell.
+    /// The time of a salvaged copy, which has no clocks.
     pub fn of_timestamp(now: Timestamp) -> Self {
         Self { cluster_ms: now.millis(), wall_ms: now.millis(), ..Self::default() }
     }
@@ -290,7 +290,7 @@ pub struct TimeHealth {
     pub lag_ms: i64,
     /// See [`ClusterTime::is_agreed`].
     pub is_agreed: bool,
-    /// False until the cluster has format version 4.
+    /// False for a salvaged copy, which has no clocks.
     pub can_step: bool,
 }
 
@@ -304,8 +304,6 @@ pub enum TimeProblem {
     Behind {
         /// The lag.
         lag_ms: u64,
-        /// See [`TimeHealth::can_step`].
-        can_step: bool,
     },
     /// Cluster time is ahead of the clocks.
     Ahead {
@@ -319,14 +317,13 @@ impl TimeHealth {
     pub fn problem(&self) -> Option<TimeProblem> {
         let distance_ms = self.lag_ms.unsigned_abs();
         if !self.is_agreed {
-            // Nodes before 0.3.0 do not report their clocks.
             return self.can_step.then_some(TimeProblem::ClocksDisagree);
         }
         if Duration::from_millis(distance_ms) < LAG_WARNING {
             return None;
         }
         Some(if self.lag_ms > 0 {
-            TimeProblem::Behind { lag_ms: distance_ms, can_step: self.can_step }
+            TimeProblem::Behind { lag_ms: distance_ms }
         } else {
             TimeProblem::Ahead { lead_ms: distance_ms }
         })
@@ -340,13 +337,9 @@ impl TimeProblem {
             Self::ClocksDisagree => {
                 "Compare the clocks with 'kv cluster time', and fix clock synchronization (NTP)."
             }
-            Self::Behind { can_step: true, .. } => {
+            Self::Behind { .. } => {
                 "Check the clocks with 'kv cluster time'. If they are right, run 'kv cluster time --step'; \
                  otherwise fix them (NTP)."
-            }
-            Self::Behind { can_step: false, .. } => {
-                "Check the clocks with 'kv cluster time'. If they are right, run 'kv cluster upgrade' and then \
-                 'kv cluster time --step'; otherwise fix them (NTP)."
             }
             Self::Ahead { .. } => {
                 "Check the clocks with 'kv cluster time', and fix them if they are wrong (NTP). Cluster time never \

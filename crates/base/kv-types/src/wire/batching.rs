@@ -1,5 +1,5 @@
 //! Reads that wait for one connection travel as one request: gets as [`ClientRequest::ReadMany`], and the same index
-//! read for several shards as [`ClientRequest::SelectMany`]. A node that does not know the batch gets the single reads.
+//! read for several shards as [`ClientRequest::SelectMany`].
 //!
 //! The router does not know of this: each read keeps its own correlation, timeout and retries, and gets a reply of its
 //! own. No read is delayed to fill a batch. One that the node skips is sent again alone, at once.
@@ -8,7 +8,6 @@ use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use core::slice;
 
-use super::versions::{VERSION_BATCHES, VERSION_FEWER_ROUNDS};
 use super::{ClientReply, ClientRequest, Context, ReplyFrame, RequestFrame};
 use crate::op::{Key, Page};
 use crate::read::{BATCH_KEYS_MAX, Lookup, Lookups, ReadTime};
@@ -90,15 +89,13 @@ fn select_many(members: &[Request]) -> ClientRequest {
 }
 
 impl ReadBatcher {
-    /// Keeps a read for a node that speaks `version` until [`ReadBatcher::take`]. Returns any other request.
-    pub fn push(&mut self, (request, context): Request, version: u8) -> Option<Request> {
+    /// Keeps a read until [`ReadBatcher::take`]. Returns any other request.
+    pub fn push(&mut self, (request, context): Request) -> Option<Request> {
         // A traced request has a span of its own.
-        if version < VERSION_BATCHES || context.trace_id.is_some() {
+        if context.trace_id.is_some() {
             return Some((request, context));
         }
         if let ClientRequest::Select { select, .. } = &request.body
-            && version >= VERSION_FEWER_ROUNDS
-            && request.body.is_known_to(version)
             && select.batch_shards_max() > 1
         {
             self.push_select((request, context));

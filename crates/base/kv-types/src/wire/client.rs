@@ -80,7 +80,7 @@ pub enum ClientRequest {
     Status,
     /// A request of an operator.
     Admin(AdminRequest),
-    /// A step of a transaction, at the leader of a shard.
+    /// A short form of [`Self::TxnWith`]; see [`Self::normalized`].
     Txn {
         /// The shard.
         shard: ShardId,
@@ -176,7 +176,7 @@ pub enum ClientRequest {
         /// The operation.
         op: Box<Op>,
     },
-    /// [`ClientRequest::Txn`] of a transaction that has seen a value with an expiry.
+    /// A short form of [`Self::TxnWith`]; see [`Self::normalized`].
     TxnUntil {
         /// The shard.
         shard: ShardId,
@@ -223,9 +223,9 @@ pub enum ClientRequest {
     },
     /// The status of the node, with its account of its recent work.
     Report,
-    /// A request about eventual keyspaces. Since version 9.
+    /// A request about eventual keyspaces.
     Eventual(Box<eventual::Request>),
-    /// A request of a gate to the leader of a shard. Since version 9.
+    /// A request of a gate to the leader of a shard.
     Meeting {
         /// The shard.
         shard: ShardId,
@@ -234,9 +234,9 @@ pub enum ClientRequest {
         /// The request.
         request: Box<crate::meeting::Request>,
     },
-    /// The schema, from the leader of the meta group. Since version 10.
+    /// The schema, from the leader of the meta group.
     Schema,
-    /// A read of an index, answered by [`ClientReply::Page`]. Since version 10.
+    /// A read of an index, answered by [`ClientReply::Page`].
     Select {
         /// The shard.
         shard: ShardId,
@@ -248,7 +248,7 @@ pub enum ClientRequest {
         /// question whether it is issued. A client that lies only spoils its own read.
         is_issued: bool,
     },
-    /// [`Self::Txn`] of a transaction that has checked its writes against the unique indexes. Since version 10.
+    /// A short form of [`Self::TxnWith`]; see [`Self::normalized`].
     TxnChecked {
         /// The shard.
         shard: ShardId,
@@ -267,9 +267,9 @@ pub enum ClientRequest {
         /// The [check mark](Schema::check_mark) of the schema that it has checked.
         checked: u64,
     },
-    /// Users and roles, from the leader of the meta group. Since version 10.
+    /// Users and roles, from the leader of the meta group.
     Access,
-    /// The next changes of a feed, at the leader of a shard. Since version 10.
+    /// The next changes of a feed, at the leader of a shard.
     Changes {
         /// The shard.
         shard: ShardId,
@@ -278,14 +278,14 @@ pub enum ClientRequest {
         /// The question.
         question: Box<feed::Question>,
     },
-    /// Reads of strings, of any shards that the node leads. Since version 11.
+    /// Reads of strings, of any shards that the node leads.
     ReadMany {
         /// The keys, at most [`BATCH_KEYS_MAX`](crate::read::BATCH_KEYS_MAX).
         keys: Vec<Key>,
         /// The time of the reads.
         time: ReadTime,
     },
-    /// A question for the leader of a shard, answered by [`ClientReply::Done`]. Since version 11.
+    /// A question for the leader of a shard, answered by [`ClientReply::Done`].
     Inspect {
         /// The shard.
         shard: ShardId,
@@ -296,8 +296,7 @@ pub enum ClientRequest {
         /// The question.
         inspection: Box<Inspection>,
     },
-    /// The same [`Self::Select`] for several shards that the node leads, answered by [`ClientReply::Pages`]. Since
-    /// version 12.
+    /// The same [`Self::Select`] for several shards that the node leads, answered by [`ClientReply::Pages`].
     SelectMany {
         /// The shards. The node skips those beyond its limit on the work for one request.
         shards: Vec<ShardId>,
@@ -306,9 +305,9 @@ pub enum ClientRequest {
         /// As in [`Self::Select`].
         is_issued: bool,
     },
-    /// [`Self::Txn`] with all of its options. Since version 12.
+    /// A step of a transaction, at the leader of a shard.
     TxnWith(Box<TxnStep>),
-    /// Cluster time and the wall clocks, from the leader of the meta group. Since version 12.
+    /// Cluster time and the wall clocks, from the leader of the meta group.
     Time,
 }
 
@@ -379,14 +378,14 @@ pub enum TxnRequest {
     /// Lock a key, exclusively for an update, and try typed operations on it. May be repeated. Answered
     /// by [`TxnReply::Tried`] or [`TxnReply::Aborted`].
     Run(Box<Run>),
-    /// Locks all keys of an index against writers, and reads it. Answered by [`TxnReply::Scanned`]. Since version 10.
+    /// Locks all keys of an index against writers, and reads it. Answered by [`TxnReply::Scanned`].
     Select(Box<Select>),
     /// Locks keys exclusively, and reads their rows. May be repeated. The leader does not confirm that it still leads,
     /// so the rows count only once a later step has succeeded under the same grant. Answered by [`TxnReply::Fetched`],
-    /// [`TxnReply::Busy`] or [`TxnReply::Aborted`]. Since version 10.
+    /// [`TxnReply::Busy`] or [`TxnReply::Aborted`].
     Fetch(Box<Fetch>),
     /// Checks that the transaction still has its locks here, and then that this node still leads the shard. Changes
-    /// nothing. Answered by [`TxnReply::Alive`] or [`TxnReply::Aborted`]. Since version 12.
+    /// nothing. Answered by [`TxnReply::Alive`] or [`TxnReply::Aborted`].
     Confirm,
 }
 
@@ -446,7 +445,7 @@ pub enum TxnReply {
     },
     /// Another transaction has or wants one of the keys, and the step was not to wait.
     Busy,
-    /// [`TxnReply::Fetched`] from a shard of level 3 or higher. Since version 11.
+    /// [`TxnReply::Fetched`] with the level of the shard.
     FetchedAt {
         /// The grant, to be sent with all further steps on the shard.
         grant: Grant,
@@ -625,7 +624,7 @@ pub enum ClientReply {
         /// The timestamp of the read: the newest version at or below it was read.
         at: Timestamp,
     },
-    /// Answer to `AddMember`, and to the request of earlier releases for the same.
+    /// Answer to `AddMember`.
     MemberAdded(Box<Added>),
     /// Answer to `Levels`.
     Levels(Levels),
@@ -637,34 +636,34 @@ pub enum ClientReply {
     Keyspaces(Keyspaces),
     /// Answer to `Report`.
     Report(Box<Status>, #[serde(with = "as_json")] Box<Report>),
-    /// The answer about eventual keyspaces, with the present time of the process. Since version 9.
+    /// The answer about eventual keyspaces, with the present time of the process.
     Eventual(eventual::Ticket, Box<eventual::Reply>),
-    /// Answer to `Meeting`. Since version 9.
+    /// Answer to `Meeting`.
     Meeting(Box<crate::meeting::Reply>),
-    /// The schema with the state of its indexes. Since version 10.
+    /// The schema with the state of its indexes.
     Schema(Box<SchemaView>),
-    /// A session in a cluster that has unique indexes, which spares its first commit a refusal. Since version 10.
+    /// A session in a cluster that has unique indexes, which spares its first commit a refusal.
     SessionWith(SessionId, Arc<Schema>),
     /// The writer has not checked a unique index, or an outdated one. *Nothing was changed,* and no copy of the write
-    /// or commit will count. Since version 10.
+    /// or commit will count.
     Unchecked {
         /// The schema that it must check.
         schema: Arc<Schema>,
         /// The name of the index.
         index: alloc::string::String,
     },
-    /// Answer to `Access`. Since version 10.
+    /// Answer to `Access`.
     Access(Box<AccessView>),
-    /// Answer to `Changes`. Since version 10.
+    /// Answer to `Changes`.
     Changes(Box<feed::Changes>),
-    /// The wire form of `Access` when it has extras. Since version 11.
+    /// The wire form of `Access` when it has extras.
     AccessWith(Box<AccessView>, Box<crate::access::Extras>),
-    /// Answer to `ReadMany`. Since version 11.
+    /// Answer to `ReadMany`.
     ReadMany(Lookups),
     /// Answer to `SelectMany`, in the order of its shards. A shard without a page, also one beyond the end of the list,
-    /// was skipped and must be asked alone. Since version 12.
+    /// was skipped and must be asked alone.
     Pages(Vec<Option<Page>>),
-    /// Answer to `Time`. Since version 12.
+    /// Answer to `Time`.
     Time(Box<ClusterTime>),
 }
 
@@ -682,13 +681,20 @@ pub struct Added {
 }
 
 impl ClientReply {
-    /// The answer to `Report`. A node of the first release gives its status alone.
+    /// Returns the reply to [`ClientRequest::Report`], or `None` for any other reply.
     pub fn into_report(self) -> Option<(Status, Box<Report>)> {
-        if let Self::Report(status, report) = self {
-            return Some((*status, report));
+        let Self::Report(status, report) = self else { return None };
+        Some((*status, report))
+    }
+
+    /// Must be called before a reply is encoded: the encoding of users and roles lacks their extras, such as token
+    /// expiry times, so those travel beside it.
+    pub fn add_access_extras(&mut self) {
+        if let Self::Access(view) = self
+            && let Some(extras) = view.access.extras()
+        {
+            *self = Self::AccessWith(view.clone(), extras.clone().into());
         }
-        let Self::Status(status) = self else { return None };
-        Some((status, Box::default()))
     }
 }
 

@@ -9,9 +9,14 @@ use alloc::string::String;
 use serde::{Deserialize, Serialize};
 
 use super::frame::FRAME_BODY_BYTES_MAX;
-use super::{VERSION_FIRST, VERSION_NEWEST};
 use crate::id::{ClusterId, Incarnation, NodeId};
 use crate::op::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
+
+/// The oldest protocol version that this program speaks: that of the last release. Every process that can connect
+/// therefore knows [`FormatLevel::OLDEST`](crate::level::FormatLevel::OLDEST).
+pub const VERSION_OLDEST: u8 = 12;
+/// The newest protocol version that this program speaks.
+pub const VERSION_NEWEST: u8 = 13;
 
 /// The first message of the connecting side.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -42,7 +47,7 @@ impl Hello {
 
     /// The first message of a program of this release.
     pub fn new(cluster_name: Option<String>, peer: Option<PeerHello>) -> Self {
-        let (version_min, version_max) = (VERSION_FIRST, VERSION_NEWEST);
+        let (version_min, version_max) = (VERSION_OLDEST, VERSION_NEWEST);
         Self { version_min, version_max, features: 0, cluster_name, peer }
     }
 }
@@ -128,7 +133,7 @@ pub enum HelloRefusal {
     /// The node has too many connections.
     #[error("this node has reached its connection limit; retry later")]
     TooManyConnections,
-    /// The connection requires TLS or a node certificate. Requires protocol version 10.
+    /// The connection requires TLS or a node certificate.
     #[error("{0}")]
     Insecure(String),
 }
@@ -151,8 +156,8 @@ impl LocalIdentity {
     /// frames, by the node.
     pub fn accept(&self, hello: &Hello) -> HelloReply {
         let version = hello.version_max.min(VERSION_NEWEST);
-        if version < hello.version_min.max(VERSION_FIRST) {
-            let refusal = HelloRefusal::Version { min: VERSION_FIRST, max: VERSION_NEWEST };
+        if version < hello.version_min.max(VERSION_OLDEST) {
+            let refusal = HelloRefusal::Version { min: VERSION_OLDEST, max: VERSION_NEWEST };
             return HelloReply::Refused(refusal);
         }
         if hello.cluster_name.as_ref().is_some_and(|name| *name != self.cluster_name) {

@@ -27,7 +27,6 @@ mod sharing;
 pub(crate) mod snapshot;
 mod txn_step;
 mod unknown;
-mod versions;
 
 use alloc::vec::Vec;
 
@@ -40,7 +39,10 @@ pub use context::{Context, Priority};
 pub use frame::{
     FRAME_BODY_BYTES_MAX, FRAME_HEADER_BYTES, FRAME_VERSION, Frame, FrameError, FrameReader,
 };
-pub use handshake::{Hello, HelloRefusal, HelloReply, LocalIdentity, PeerHello, Welcome};
+pub use handshake::{
+    Hello, HelloRefusal, HelloReply, LocalIdentity, PeerHello, VERSION_NEWEST, VERSION_OLDEST,
+    Welcome,
+};
 pub use peer::{
     AccessMessage, Confirmation, Elsewhere, FormationMessage, ForwardMessage, Issued,
     KeyspaceMessage, Lead, LeadersMessage, LevelMessage, Load, MapMessage, NodeRequest,
@@ -52,9 +54,6 @@ pub use refusal::{Refusal, RefusalClass};
 pub use sharing::RequestPacker;
 pub use txn_step::TxnStep;
 pub use unknown::{Received, Unknown, receive};
-pub use versions::{
-    VERSION_ACCESS_EXTRAS, VERSION_FIRST, VERSION_LOGINS, VERSION_NEWEST, VERSION_PROBES,
-};
 
 /// Encodes a frame: header, checksum and body.
 pub fn encode(frame: &Frame) -> Vec<u8> {

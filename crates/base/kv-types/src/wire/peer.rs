@@ -113,30 +113,30 @@ pub enum PeerMessage {
         /// The span of the sender.
         parent: TraceParent,
     },
-    /// A message about eventual keyspaces. Since version 9.
+    /// A message about eventual keyspaces.
     Eventual(Box<eventual::Message>),
-    /// The wall clock of the sender. Since version 10.
+    /// The wall clock of the sender.
     Clock {
         /// Milliseconds since 1970.
         unix_ms: u64,
     },
-    /// A message about the runs of a data directory. Since version 10.
+    /// A message about the runs of a data directory.
     Run(RunMessage),
-    /// The schema, and the state of indexes. Since version 10.
+    /// The schema, and the state of indexes.
     Schema(SchemaMessage),
-    /// Users and roles. Since version 10.
+    /// Users and roles.
     Access(AccessMessage),
-    /// The places of leaderships. Since version 10.
+    /// The places of leaderships.
     Leaders(LeadersMessage),
-    /// A measurement of response times. Since version 11.
+    /// A measurement of response times.
     Probe(Probe),
-    /// The response to it. Since version 11.
+    /// The response to it.
     ProbeReply(ProbeReply),
-    /// The zone that the sender was started with, for the meta leader. Since version 11.
+    /// The zone that the sender was started with, for the meta leader.
     OwnZone(alloc::string::String),
-    /// The zones of all members, from the meta leader. Since version 11.
+    /// The zones of all members, from the meta leader.
     Zones(Arc<crate::zones::Zones>),
-    /// A message by which followers watch the response time of a leader. Since version 12.
+    /// A message by which followers watch the response time of a leader.
     Watchdog(WatchdogMessage),
 }
 
@@ -233,7 +233,7 @@ pub enum AccessMessage {
     },
     /// A copy.
     Copy(Arc<crate::access::Access>),
-    /// A copy that has extras. Since version 11.
+    /// A copy that has extras.
     CopyWith(Arc<crate::access::Access>, Arc<crate::access::Extras>),
 }
 

@@ -4,7 +4,7 @@ use alloc::vec::Vec;
 use core::mem;
 
 use super::frame::SHARING_MAX;
-use super::{Context, Frame, Refusal, RequestFrame};
+use super::{Context, Frame, RequestFrame};
 
 /// The most bytes of requests that share a frame, which so stays one that a node reads without waiting.
 const SHARED_BYTES_MAX: usize = 32 * 1024;
@@ -18,28 +18,13 @@ pub struct RequestPacker {
 }
 
 impl RequestPacker {
-    /// Adds a request of about `bytes` for a node that speaks `version`.
-    ///
-    /// # Errors
-    /// As [`RequestFrame::for_version`].
-    pub fn push(
-        &mut self,
-        request: RequestFrame,
-        context: Context,
-        bytes: usize,
-        version: u8,
-    ) -> Result<(), Refusal> {
+    /// Adds a request of about `bytes`.
+    pub fn push(&mut self, request: RequestFrame, context: Context, bytes: usize) {
         if self.sharing.len() == SHARING_MAX || self.bytes + bytes > SHARED_BYTES_MAX {
             self.end_frame();
         }
-        let frame = request.for_version(context, version)?;
-        if let Frame::RequestWith(request, context) = frame {
-            self.sharing.push((request, context));
-        } else {
-            self.frames.push(frame);
-        }
+        self.sharing.push((request, context));
         self.bytes += bytes;
-        Ok(())
     }
 
     /// Takes the frames of all requests so far.

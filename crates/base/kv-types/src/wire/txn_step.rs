@@ -1,4 +1,4 @@
-//! A step of a transaction with all of its options, and the older requests that carry some of them.
+//! A step of a transaction with all of its options.
 
 use serde::{Deserialize, Serialize};
 
@@ -21,9 +21,10 @@ pub struct TxnStep {
     pub grant: Option<Grant>,
     /// The step.
     pub step: TxnRequest,
-    /// As in [`ClientRequest::TxnUntil`].
+    /// The first millisecond in which the transaction must not commit, if it has seen a value with an expiry.
     pub until: Option<u64>,
-    /// As in [`ClientRequest::TxnChecked`]; zero if nothing was checked.
+    /// The [check mark](crate::index::Schema::check_mark) of the schema against whose unique indexes it has checked its
+    /// writes; zero if nothing was checked.
     pub checked: u64,
     /// The time since the first attempt of the transaction began, which decides its place in a wait queue. It is a
     /// duration, so that a client gains nothing from a clock that is wrong.
@@ -34,28 +35,55 @@ pub struct TxnStep {
 }
 
 impl TxnStep {
-    /// The request for a node of protocol 11 or older, which queues by arrival and confirms every read.
-    pub(super) fn without_hints(self) -> ClientRequest {
-        Self { elapsed_micros: 0, defers_confirmation: false, ..self }.into()
+    /// A step without options.
+    pub fn new(
+        shard: ShardId,
+        epoch: Epoch,
+        txn: TxnId,
+        age: Age,
+        grant: Option<Grant>,
+        step: TxnRequest,
+    ) -> Self {
+        Self {
+            shard,
+            epoch,
+            txn,
+            age,
+            grant,
+            step,
+            until: None,
+            checked: 0,
+            elapsed_micros: 0,
+            defers_confirmation: false,
+        }
     }
 }
 
 impl From<TxnStep> for ClientRequest {
-    /// The oldest request that can express the step, so that as many releases as possible understand it.
     fn from(step: TxnStep) -> Self {
-        if step.elapsed_micros > 0 || step.defers_confirmation {
-            return Self::TxnWith(step.into());
-        }
-        let TxnStep { shard, epoch, txn, age, grant, step, until, checked, .. } = step;
-        if checked > 0 {
-            let step = step.into();
-            return Self::TxnChecked { shard, epoch, txn, age, grant, step, until, checked };
-        }
-        match until {
-            Some(until) => {
-                Self::TxnUntil { shard, epoch, txn, age, grant, step: step.into(), until }
+        Self::TxnWith(step.into())
+    }
+}
+
+impl ClientRequest {
+    /// Converts the shorter forms of a step, which clients of protocol 12 send, into [`Self::TxnWith`]. A node does
+    /// this on arrival, so that no other code meets them.
+    #[must_use]
+    #[expect(clippy::wildcard_enum_match_arm, reason = "the other requests have one form")]
+    pub fn normalized(self) -> Self {
+        match self {
+            Self::Txn { shard, epoch, txn, age, grant, step } => {
+                TxnStep::new(shard, epoch, txn, age, grant, step).into()
             }
-            None => Self::Txn { shard, epoch, txn, age, grant, step },
+            Self::TxnUntil { shard, epoch, txn, age, grant, step, until } => {
+                let step = TxnStep::new(shard, epoch, txn, age, grant, *step);
+                TxnStep { until: Some(until), ..step }.into()
+            }
+            Self::TxnChecked { shard, epoch, txn, age, grant, step, until, checked } => {
+                let step = TxnStep::new(shard, epoch, txn, age, grant, *step);
+                TxnStep { until, checked, ..step }.into()
+            }
+            other => other,
         }
     }
 }

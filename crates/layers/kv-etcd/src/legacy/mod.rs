@@ -34,7 +34,7 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 impl<S: Store + 'static> Etcd<S> {
     /// Activates the keyspace if the format version allows it, and switches to the shard's history if that is ready.
     pub(crate) async fn follow_upgrade(&self) -> Result {
-        if etcd::is_supported(&self.store).await? {
+        {
             let status = self.home.activate(&self.store, self.system, 0).await?;
             if status.is_ready {
                 self.history_from.store(status.history_from, Ordering::Relaxed);
@@ -117,7 +117,7 @@ impl<S: Store + 'static> Etcd<S> {
             }
         }
         // The activation may have read the record already. Ports that switch must not see the compaction undone.
-        if etcd::is_supported(&self.store).await? {
+        {
             let retention = kv_types::etcd::Retention::default();
             let op = kv_types::etcd::Op::Activate { is_counted: false, first: revision, retention };
             self.home

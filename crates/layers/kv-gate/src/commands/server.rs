@@ -89,7 +89,7 @@ pub(super) async fn config(cx: &mut Cx, mut args: Args) -> Result {
     let action: String = args.option().unwrap_or_default();
     let mut patterns = args.clone().rest().into_iter().map(|word| word.to_ascii_lowercase());
     if action == "get" && patterns.any(|pattern| matches(&pattern, SETTING.as_bytes())) {
-        // A cluster of the first release has no keyspaces, and so no setting.
+        // Without a quorum, the last known setting is returned.
         if let Ok(catalog) = databases::catalog(cx).await {
             let letters: String = changes::setting(&cx.shared, &catalog).await?;
             cx.shared.with(|state| state.settings.insert(SETTING.into(), letters));

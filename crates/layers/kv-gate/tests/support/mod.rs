@@ -173,10 +173,8 @@ impl World {
     }
 
     fn on_request(&mut self, RequestFrame { correlation, body }: RequestFrame) {
-        // The elapsed time of a transaction does not matter here.
-        let body = body.clone().for_version(11).unwrap_or(body);
-        if let ClientRequest::Txn { age, .. } = &body {
-            self.last_age = age.0;
+        if let ClientRequest::TxnWith(step) = &body {
+            self.last_age = step.age.0;
         }
         match body {
             ClientRequest::Map => self.answer(correlation, ClientReply::Map(map())),
@@ -227,16 +225,16 @@ fn name_of(request: &ClientRequest) -> String {
         ClientRequest::Write { op: WriteOp::Update { key, op }, .. } => {
             format!("update {} {op:?}", text(&key.bytes))
         }
-        ClientRequest::Txn { step: TxnRequest::Run(run), .. } => {
-            format!("try {} {:?}", text(&run.key.bytes), run.ops)
-        }
-        ClientRequest::Txn { step: TxnRequest::Commit { part, .. }, .. } => {
-            format!("commit {}", words(part.writes.iter().map(|write| &write.key.bytes)))
-        }
-        ClientRequest::Txn { step: TxnRequest::Fetch(fetch), .. } => {
-            format!("fetch {}", words(fetch.keys.iter().map(|key| &key.bytes)))
-        }
-        ClientRequest::Txn { step, .. } => format!("{step:?}"),
+        ClientRequest::TxnWith(with) => match &with.step {
+            TxnRequest::Run(run) => format!("try {} {:?}", text(&run.key.bytes), run.ops),
+            TxnRequest::Commit { part, .. } => {
+                format!("commit {}", words(part.writes.iter().map(|write| &write.key.bytes)))
+            }
+            TxnRequest::Fetch(fetch) => {
+                format!("fetch {}", words(fetch.keys.iter().map(|key| &key.bytes)))
+            }
+            step => format!("{step:?}"),
+        },
         ClientRequest::Meeting { request, .. } => match &**request {
             Request::Pass(line) => format!("pass {}", text(&line.key.bytes)),
             Request::Wait { line, since: Some(_), .. } => format!("wait {}", text(&line.key.bytes)),

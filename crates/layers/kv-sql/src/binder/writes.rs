@@ -127,7 +127,7 @@ pub(super) fn bind(
     Ok((query, Write { action, returning, checked }))
 }
 
-/// Adds the document or field behind each column. `Input::Unreadable` would do, but nodes of 0.3.0 lack it.
+/// Adds the document or field behind each column. The writer checks them for unreadable values.
 fn add_stored_texts(scope: &mut Scope<'_>, table: &Table) -> Vec<(usize, usize)> {
     let mut checked: Vec<(usize, usize)> = Vec::new();
     for place in 0..scope.inputs.len() {

@@ -268,7 +268,6 @@ impl Catalog {
 
     /// Replaces a definition unless someone else has, and waits until no session uses the old one.
     async fn replace<S: Store>(&self, link: &Link<S>, key: Key, table: &Table) -> Outcome<(), S> {
-        check_level(link, table).await?;
         self.store_definition(link, key, table).await?;
         link.sleep(LEASE).await;
         Ok(())
@@ -322,7 +321,6 @@ impl Catalog {
                 .because(format!("a keyspace can have at most {TABLES_MAX} tables"))
                 .into());
         }
-        check_level(link, table).await?;
         let system: KeyspaceId = match self.system {
             Some(system) => system,
             None => keyspaces::create_system(link).await?,
@@ -340,17 +338,4 @@ impl Catalog {
 fn stored_table(row: &Row) -> Option<Table> {
     let Value::String(text) = &row.found.value;
     Table::parse(str::from_utf8(text).ok()?).ok().filter(|table| table.name != KEYS)
-}
-
-/// Rejects a table that would vanish if the cluster went back to its previous release.
-async fn check_level<S: Store>(link: &Link<S>, table: &Table) -> Outcome<(), S> {
-    if let Some(needed) = table.required_level()
-        && answer::levels(link.call(Call::Levels).await?).level < needed
-    {
-        let text = format!(
-            "this table definition requires cluster format {needed}; run 'kv cluster upgrade' first"
-        );
-        return Err(ErrorKind::Invalid.because(text).into());
-    }
-    Ok(())
 }

@@ -31,9 +31,7 @@ pub(super) struct Loader<'a, S> {
     /// The keys in `load`, which can have each only once.
     keys: BTreeSet<Key>,
     patches: Patches,
-    /// True if records add to the keys that are there, as in an import. That also works with the oldest nodes.
-    pub(super) merges: bool,
-    /// Those records, and the ones of an eventual keyspace, which has no transactions.
+    /// The records of an eventual keyspace, which has no transactions.
     round: Option<(KeyspaceId, Round)>,
     /// Set if the keyspaces may have keys of clients: the time by which keys have expired. Those do not replace live
     /// ones.
@@ -59,7 +57,6 @@ impl<'a, S: Handle> Loader<'a, S> {
             load: Load::default(),
             keys: BTreeSet::new(),
             patches: Patches::new(file),
-            merges: false,
             round: None,
             overwrites_at_ms: None,
             etcd: None,
@@ -90,7 +87,7 @@ impl<'a, S: Handle> Loader<'a, S> {
                 if self.overwrites_at_ms.is_some()
                     && Some(source) == self.etcd
                     && has_etcd_lease(&record) => {}
-            Step::Record { record, is_first, .. } if keyspace.is_eventual() || self.merges => {
+            Step::Record { record, is_first, .. } if keyspace.is_eventual() => {
                 if self
                     .round
                     .as_ref()
@@ -101,7 +98,7 @@ impl<'a, S: Handle> Loader<'a, S> {
                 let options =
                     ImportOptions { now_ms: self.now_ms.unwrap_or(0), ..ImportOptions::default() };
                 let (_, round) = self.round.get_or_insert_with(|| (keyspace, Round::new(options)));
-                if is_first && keyspace.is_eventual() && self.overwrites_at_ms.is_some() {
+                if is_first && self.overwrites_at_ms.is_some() {
                     round.delete_first(record.key.clone());
                 }
                 round.push(record);

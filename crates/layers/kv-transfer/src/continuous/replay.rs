@@ -489,8 +489,7 @@ impl<'a, S: Handle> Replay<'a, S> {
             let has_limits: bool =
                 catalog.named(&space.name).is_ok_and(|it| !lifted(&it.settings()).is_empty());
             if (is_new || has_limits) && space.name != DEFAULT_NAME {
-                let is_sealed = self.protection != Protection::None
-                    && seal::is_supported(&cluster.store).await?;
+                let is_sealed = self.protection != Protection::None;
                 catalog = self.change(preparation(&catalog, space, is_sealed)).await?;
             }
             ids.insert(space.id, id_of::<S>(&catalog, &space.name)?);
@@ -502,7 +501,6 @@ impl<'a, S: Handle> Replay<'a, S> {
             self.save(|progress| progress.targets = targets).await?;
         }
         let mut loader = Loader::new(cluster, self.fence.clone(), header.at, ids).await?;
-        loader.merges = self.fence.is_none() && !seal::is_supported(&cluster.store).await?;
         if self.overwrites {
             let options = ImportOptions::now(&cluster.store, KeyspaceId::DEFAULT).await?;
             loader.overwrites_at_ms = Some(options.now_ms);

@@ -12,16 +12,14 @@ mod target;
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use kv_router::Call;
-use kv_task::{Handle, answer, catalog};
+use kv_task::{Handle, catalog};
 use kv_types::access::AccessChange;
 use kv_types::feed::Feed;
 use kv_types::id::{KeyspaceId, Timestamp};
 use kv_types::index::{Build, Shape};
 use kv_types::keyspace::{Catalog, DEFAULT_NAME, KeyspaceChange, RESTORE_NAME, SYSTEM_NAMES};
-use kv_types::level::Level;
-use kv_types::op::{Key, KeyRange, Value, WriteOp};
-use kv_types::{lease, planted, revision};
+use kv_types::op::{Key, KeyRange};
+use kv_types::{planted, revision};
 pub(crate) use tables::Tables;
 use target::check_target;
 pub(crate) use target::{lifted, preparation, seal_empty};
@@ -121,12 +119,10 @@ impl<'a, S: Handle> Restore<'a, S> {
         let store: &S = &cluster.store;
         let now_ms: u64 = ImportOptions::now(store, KeyspaceId::DEFAULT).await?.now_ms;
         let mut expired_count = 0;
-        let mut needs_level: bool = !plan.named().is_empty();
         let (mut key_count, mut last): (u64, Option<Key>) = (0, None);
         while let Some((key, record)) = chain.next_record()? {
             tables.add(key.keyspace, &record);
             if plan.spaces.contains_key(&key.keyspace) && !tables.is_orphan(key.keyspace, &record) {
-                needs_level |= !record.is_plain();
                 if last.replace(key.clone()).as_ref() != Some(key) {
                     key_count += 1;
                     expired_count += u64::from(record.has_key_expired(now_ms));
@@ -134,10 +130,7 @@ impl<'a, S: Handle> Restore<'a, S> {
                 on_record();
             }
         }
-        if needs_level {
-            let what = "the keyspaces, data types or TTLs of this restore";
-            check_level(store, Level::VALUES, what).await?;
-        }
+
         tables.check(store, &catalog).await?;
         Ok(Self { key_count, expired_count, indexes, cluster, plan, catalog, tables })
     }
@@ -154,15 +147,6 @@ impl<'a, S: Handle> Restore<'a, S> {
             check_target(cluster, &catalog, space, resumes).await?;
         }
         let indexes = missing_indexes(cluster, &catalog, header, plan).await?;
-        if let Some(needed) = indexes.iter().map(|index| index.shape.level()).max() {
-            check_level(store, needed, "the indexes of this backup").await?;
-        }
-        if !plan.feeds(header).is_empty() {
-            check_level(store, Level::INDEXES, "the change feeds of this backup").await?;
-        }
-        if let Some(users) = &plan.users {
-            check_level(store, users.level(), "the users of this backup").await?;
-        }
         Ok(Self {
             key_count: 0,
             expired_count: 0,
@@ -248,19 +232,8 @@ impl<'a, S: Handle> Restore<'a, S> {
         }
         self.tables.write(&cluster.store).await?;
         let source: (i64, Timestamp) = (header.etcd_revision(), header.at);
-        if plan.named().iter().any(|space| space.name == revision::KEYSPACE)
-            && !crate::etcd::finish(cluster, id_of::<S>(catalog, revision::KEYSPACE)?, source)
-                .await?
-            && let Ok(system) = catalog.named(lease::KEYSPACE)
-        {
-            // All keys have new revisions, so etcd clients must list them again rather than resume their watches.
-            let key = Key {
-                keyspace: system.id,
-                bytes: revision::compaction_key(id_of::<S>(catalog, revision::KEYSPACE)?),
-            };
-            let value =
-                Value::string(revision::of(catalog::timestamp(&cluster.store).await?).to_string());
-            cluster.store.call(Call::Write(WriteOp::Put { key, value })).await?;
+        if plan.named().iter().any(|space| space.name == revision::KEYSPACE) {
+            crate::etcd::finish(cluster, id_of::<S>(catalog, revision::KEYSPACE)?, source).await?;
         }
         for (space, feed) in plan.feeds(header) {
             kv_watch::set_feed(&cluster.store, id_of::<S>(catalog, &space.name)?, Some(feed))
@@ -329,16 +302,4 @@ async fn missing_indexes<S: Handle>(
         missing.push(index);
     }
     Ok(missing)
-}
-
-async fn check_level<S: Handle>(
-    store: &S,
-    needed: Level,
-    what: &str,
-) -> Result<(), Error<S::Error>> {
-    let levels = answer::levels(store.call(Call::Levels).await?);
-    if levels.level >= needed {
-        return Ok(());
-    }
-    refuse(format!("{what} require cluster format {needed}"), "Run 'kv cluster upgrade' first.")
 }

@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use kv_router::Call;
-use kv_sql::Table;
 use kv_sql::keyspaces::{self, defined_by, definition_prefix};
 use kv_task::{Handle, catalog};
 use kv_types::id::{KeyspaceId, Timestamp};
@@ -12,7 +11,7 @@ use kv_types::keyspace::Catalog;
 use kv_types::lease::KEYSPACE as SYSTEM;
 use kv_types::op::{Key, Row, Value, WriteOp};
 
-use super::{Plan, check_level, id_of, refuse};
+use super::{Plan, id_of, refuse};
 use crate::Error;
 use crate::file::{Header, Space};
 use crate::record::{Item, Record};
@@ -78,16 +77,12 @@ impl Tables {
         }
     }
 
-    /// Checks that the cluster supports the tables, and has no different ones with their names.
+    /// Checks that the cluster has no different tables with their names.
     pub(super) async fn check<S: Handle>(
         &self,
         store: &S,
         catalog: &Catalog,
     ) -> Result<(), Error<S::Error>> {
-        let level = |text: &Bytes| Table::parse(str::from_utf8(text).ok()?).ok()?.required_level();
-        if let Some(needed) = self.definitions.values().filter_map(level).max() {
-            check_level(store, needed, "the SQL tables of this backup").await?;
-        }
         let Some(system) = catalog.named(SYSTEM).ok().filter(|_| !self.definitions.is_empty())
         else {
             return Ok(());

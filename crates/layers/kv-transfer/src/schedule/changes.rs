@@ -3,13 +3,11 @@
 use kv_task::Handle;
 use kv_task::catalog::{self, Hold};
 use kv_types::id::Timestamp;
-use kv_types::level::FormatLevel;
 use kv_types::time::Instant;
 
 use super::record::{Record, Series};
 use super::{Job, RETRY_MAX, Scheduler};
 use crate::Error;
-use crate::cluster::has_level;
 use crate::continuous::{Basis, ChangeFile, capture, enable_feeds, is_loading};
 use crate::file::{Entry, Flaw, Header, Tally, Upload, Writer};
 use crate::leased::Omitted;
@@ -121,7 +119,7 @@ impl<S: Handle> Scheduler<S> {
         let lag_ms: u64 = Some(clock_ms.saturating_sub(header.at.millis()))
             .filter(|it| *it > LAG_MS_MIN)
             .unwrap_or(0);
-        let basis = self.basis(previous).await?;
+        let basis = self.basis(previous);
         let has_patches = matches!(basis, Basis::Exactly(..));
         let file =
             ChangeFile::new(&self.schedule.directory, [from, header.at], lag_ms, has_patches);
@@ -150,19 +148,15 @@ impl<S: Handle> Scheduler<S> {
     ///
     /// A restore must be able to enter the files from a full backup, and a standby from the last file of another
     /// runner. So the file that spans either has no patches. If two runners miss each other, the audit finds the gap.
-    async fn basis<'a>(&self, previous: &'a Position) -> Result<Basis<'a>, S::Error> {
+    fn basis<'a>(&self, previous: &'a Position) -> Basis<'a> {
         if previous.is_foreign {
-            return Ok(Basis::Unknown);
+            return Basis::Unknown;
         }
         let may_patch = self.schedule.writes_patches && self.state().full_at <= previous.header.at;
-        Ok(match &previous.omitted {
-            Some(omitted)
-                if may_patch && has_level(&self.cluster.store, FormatLevel::BULK_READS).await? =>
-            {
-                Basis::Exactly(&previous.header, omitted)
-            }
+        match &previous.omitted {
+            Some(omitted) if may_patch => Basis::Exactly(&previous.header, omitted),
             _ => Basis::Since(&previous.header),
-        })
+        }
     }
 
     /// Writes one empty file over an idle period, which a restore takes instead of thousands. The single ones are

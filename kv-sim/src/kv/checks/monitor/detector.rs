@@ -35,12 +35,7 @@ pub(super) struct Detector {
 
 impl Detector {
     pub(super) fn on_request(&mut self, handle: RequestHandle, body: &ClientRequest) {
-        if let ClientRequest::Txn { txn, .. }
-        | ClientRequest::TxnUntil { txn, .. }
-        | ClientRequest::TxnChecked { txn, .. } = body
-        {
-            self.steps.insert(handle, *txn);
-        } else if let ClientRequest::TxnWith(step) = body {
+        if let ClientRequest::TxnWith(step) = body {
             self.steps.insert(handle, step.txn);
         }
     }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use kv_core::id::{NodeId, RequestHandle, ShardId};
-use kv_core::level::Level;
+use kv_core::level::FormatLevel;
 use kv_core::machine::Command;
 use kv_core::node::Node;
 use kv_core::storage::StorageRequest;
@@ -22,7 +22,7 @@ const STALE: Duration = Duration::from_millis(3_100);
 #[derive(Debug, Default)]
 pub(super) struct Levels {
     /// The highest lock that the node has had, or was told to take.
-    lock: Level,
+    lock: FormatLevel,
     known: Known,
     /// The other members before and after the last step. A deposed leader may learn of a new one just after it locks.
     members: (Vec<NodeId>, Vec<NodeId>),
@@ -31,13 +31,13 @@ pub(super) struct Levels {
 }
 
 /// The last level that each member has said it knows.
-type Known = SortedMap<NodeId, (Instant, Level)>;
+type Known = SortedMap<NodeId, (Instant, FormatLevel)>;
 
 /// A member that has not said within a time that it knows a level.
 fn unready(
     known: &Known,
     (now, mut members): (Instant, impl Iterator<Item = NodeId>),
-    level: Level,
+    level: FormatLevel,
     time: Duration,
 ) -> Option<NodeId> {
     members.find(|other| {
@@ -51,7 +51,7 @@ fn others(node: &Node) -> impl Iterator<Item = NodeId> {
 }
 
 impl Levels {
-    pub(super) fn new(lock: Level) -> Self {
+    pub(super) fn new(lock: FormatLevel) -> Self {
         Self { lock, ..Self::default() }
     }
 
@@ -143,7 +143,7 @@ impl Levels {
         {
             require!(
                 Levels,
-                unready(&known, (now, others(node)), Level::NEWEST, FRESH).is_some(),
+                unready(&known, (now, others(node)), FormatLevel::NEWEST, FRESH).is_some(),
                 "refuses to finalize an upgrade that all nodes are ready for"
             );
         }

@@ -7,14 +7,14 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use kv_core::cluster::ClusterMap;
 use kv_core::id::{LogId, LogIndex, NodeId, ShardId, Term, Timestamp};
-use kv_core::level::Level;
+use kv_core::level::FormatLevel;
 use kv_core::machine::Command;
 use kv_core::node::Node;
 use kv_core::raft::Configuration;
 use kv_core::storage::{Entry, HardState, Outcome};
 use kv_core::tables::SortedMap;
 use kv_core::txn::Decision;
-use kv_core::wire::{AdminRequest, ClientRequest, PeerMessage, RaftMessage};
+use kv_core::wire::{ClientRequest, PeerMessage, RaftMessage};
 
 use super::rule::{ByShard, Verdict};
 use super::transactions::Transactions;
@@ -36,12 +36,12 @@ pub(super) struct Logs {
     bound: Timestamp,
     /// The raises in a row that have hardly moved it, and their term.
     small_raises: (Term, u32),
-    /// True once the settings or an operator have asked about levels.
-    minds_levels: bool,
+    /// The level at which the cluster was formed.
+    first_level: Option<FormatLevel>,
     members: Vec<NodeId>,
     pub(super) map: Option<ClusterMap>,
     /// The durable lock of each node that has ever run.
-    locks: SortedMap<NodeId, Level>,
+    locks: SortedMap<NodeId, FormatLevel>,
 }
 
 /// The state of one shard.
@@ -50,11 +50,9 @@ pub(super) struct Log {
     /// The last term that has had a leader.
     pub(super) term: Term,
     pub(super) applied: LogId,
-    level: Level,
-    /// The entry from which its leader follows that of the meta group.
-    pub(super) gathers_from: Option<LogIndex>,
+    level: FormatLevel,
     /// The term of the last entry that named a level, and that level.
-    raised: (Term, Level),
+    raised: (Term, FormatLevel),
     /// The committed configuration; none before the first election.
     configuration: Option<Configuration>,
     /// The last entry of each term that each node has ever had on its disk. An acknowledgement may
@@ -70,24 +68,8 @@ fn is_majority(voters: &BTreeSet<NodeId>, agrees: impl Fn(NodeId) -> bool) -> bo
 }
 
 impl Logs {
-    pub(super) fn new(minds_levels: bool) -> Self {
-        Self { minds_levels, ..Self::default() }
-    }
-
     pub(super) fn on_request(&mut self, request: &ClientRequest) {
-        self.minds_levels |=
-            matches!(request, ClientRequest::Levels | ClientRequest::Admin(AdminRequest::Upgrade));
         self.transactions.on_request(request);
-    }
-
-    /// A cluster that nobody raises is one that the first release can join.
-    pub(super) fn check_sent(&self, message: &PeerMessage) -> Verdict {
-        require!(
-            Levels,
-            self.minds_levels || !matches!(message, PeerMessage::Level(_)),
-            "reports its format versions without a request"
-        );
-        Ok(())
     }
 
     /// Entries of one term, up to `last`, are on the disk of a node.
@@ -113,19 +95,20 @@ impl Logs {
         }
     }
 
-    pub(super) fn on_locked(&mut self, node: NodeId, lock: Level) {
-        let highest: &mut Level = self.locks.entry(node).or_default();
+    pub(super) fn on_locked(&mut self, node: NodeId, lock: FormatLevel) {
+        self.first_level.get_or_insert(lock);
+        let highest: &mut FormatLevel = self.locks.entry(node).or_default();
         *highest = lock.max(*highest);
     }
 
     /// Returns true if a release that does not know a level could open the directory of a member.
-    pub(super) fn is_open(&self, node: NodeId, level: Level) -> bool {
+    pub(super) fn is_open(&self, node: NodeId, level: FormatLevel) -> bool {
         self.members.contains(&node) && self.locks.get(&node).is_some_and(|lock| *lock < level)
     }
 
     /// Checks that no release which cannot read the cluster's forms could open a member's directory.
     pub(super) fn check_lock(&mut self, node: NodeId) -> Verdict {
-        let level: Level = self.shards.of(ShardId::META).level;
+        let level: FormatLevel = self.shards.of(ShardId::META).level;
         if let Some(lock) = self.locks.get(&node).filter(|_| self.members.contains(&node)) {
             require!(
                 Levels,
@@ -196,9 +179,10 @@ impl Logs {
     fn on_command(&mut self, shard: ShardId, command: &Command, outcome: &Outcome) -> Verdict {
         match (command, outcome) {
             (Command::Level(level), _) => {
-                let own: &mut Level = &mut self.shards.of(shard).level;
+                let own: &mut FormatLevel = &mut self.shards.of(shard).level;
                 *own = (*level).max(*own);
-                let cluster: Level = self.shards.of(ShardId::META).level;
+                let first = self.first_level.unwrap_or_default();
+                let cluster = self.shards.of(ShardId::META).level.max(first);
                 require!(
                     Levels,
                     *level <= cluster,
@@ -265,10 +249,8 @@ impl Log {
         let holds = |voter: NodeId| self.stored.get(&(id.term, voter)) >= Some(&id.index);
         let mut is_stored: bool = true;
         if let Command::Level(level) = command {
-            if *level >= Level::LEADERS_TOGETHER {
-                self.gathers_from.get_or_insert(id.index);
-            }
-            let before: (Term, Level) = std::mem::replace(&mut self.raised, (id.term, *level));
+            let before: (Term, FormatLevel) =
+                std::mem::replace(&mut self.raised, (id.term, *level));
             require!(
                 Levels,
                 before != self.raised,

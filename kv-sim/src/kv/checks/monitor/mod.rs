@@ -121,7 +121,7 @@ struct Server {
 impl Monitor {
     /// Scenarios without faults and without limits in `[run]` measure speed and load, and have no monitor: it would add
     /// a twentieth to their work.
-    pub(in crate::kv) fn new(scenario: &Scenario, breaks_rules: bool, raises_itself: bool) -> Self {
+    pub(in crate::kv) fn new(scenario: &Scenario, breaks_rules: bool) -> Self {
         if scenario.faults.is_empty()
             && scenario.never.is_empty()
             && scenario.answer_time.or(scenario.messages_max).is_none()
@@ -146,7 +146,7 @@ impl Monitor {
         };
         Self(Some(Arc::new(Mutex::new(Records {
             servers: (0..cluster.nodes + cluster.spares).map(server).collect(),
-            logs: Logs::new(raises_itself),
+            logs: Logs::default(),
             rest: Rest::new(scenario),
             disks_forget: scenario
                 .faults
@@ -393,7 +393,6 @@ impl Probe {
                     logs.on_sent((store.node, frame.to), message);
                     campaigns.on_sent(own, frame.to, message)?;
                     detector.on_sent(own, frame.to, message)?;
-                    logs.check_sent(message)?;
                     voter.on_sent(own, frame.to, message, store)
                 }),
                 Output::Store(request) => {

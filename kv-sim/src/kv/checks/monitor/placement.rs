@@ -178,14 +178,12 @@ impl Placement {
         now: Instant,
         shard: ShardId,
         (status, map): (&Status, &ClusterMap),
-        logs: &mut Logs,
+        _logs: &mut Logs,
     ) -> Option<[Option<NodeId>; 2]> {
         let replica = |shard: ShardId| status.shards.iter().find(|it| it.shard == shard);
         let (own, center): (&ShardStatus, NodeId) =
             (replica(shard)?, replica(ShardId::META)?.leader?);
-        let can_gather: bool = map.is_active(center)
-            && own.configuration.voters.contains(&center)
-            && logs.shards.of(shard).gathers_from.is_some_and(|index| index <= own.applied_index);
+        let can_gather: bool = map.is_active(center) && own.configuration.voters.contains(&center);
         // The meta group never spreads: all others would follow it.
         let is_spread = |until: Instant| !can_gather || (now < until && shard != ShardId::META);
         let preferred: Option<NodeId> = map.entry(shard)?.leader;

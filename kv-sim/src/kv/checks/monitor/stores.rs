@@ -7,7 +7,7 @@ use std::collections::VecDeque;
 
 use kv_core::cluster::Identity;
 use kv_core::id::{AppendId, Incarnation, LogId, LogIndex, NodeId, ShardId, Term};
-use kv_core::level::Level;
+use kv_core::level::FormatLevel;
 use kv_core::storage::{
     Entry, GroupWrite, HardState, Recovered, SnapshotId, StorageReply, StorageRequest,
 };
@@ -24,7 +24,7 @@ pub(super) struct Store {
     directory: (Option<Incarnation>, u64),
     /// True once the record of a cluster is durable.
     is_formed: bool,
-    lock: Level,
+    lock: FormatLevel,
     pub(super) replicas: ByShard<Replica>,
     /// The node's own log, of which only flushes and releases are noted.
     local: Replica,
@@ -95,7 +95,10 @@ impl Store {
             lock: *lock,
             ..Self::default()
         };
-        logs.on_locked(*node, *lock);
+        // A node that has not joined yet holds no entries, and gets its lock when it does.
+        if store.is_formed {
+            logs.on_locked(*node, *lock);
+        }
         for (shard, group) in recovered.groups.range(..ShardId::LOCAL) {
             let last: LogId = group.entries.last().map_or(group.floor, |entry| entry.id);
             ends_of_terms(&group.entries).for_each(|end| logs.on_entries(*node, *shard, end));

@@ -166,12 +166,7 @@ impl Transactions {
     }
 
     pub(super) fn on_request(&mut self, request: &ClientRequest) {
-        if let ClientRequest::Txn { txn, age, .. }
-        | ClientRequest::TxnUntil { txn, age, .. }
-        | ClientRequest::TxnChecked { txn, age, .. } = request
-        {
-            self.ages.entry(*txn).or_insert(*age);
-        } else if let ClientRequest::TxnWith(step) = request {
+        if let ClientRequest::TxnWith(step) = request {
             self.ages.entry(step.txn).or_insert(step.age);
         }
     }

@@ -7,7 +7,6 @@ use std::time::Duration;
 
 use kv_client::Client;
 use kv_core::lease;
-use kv_core::level::Level;
 use kv_task::race;
 
 use super::host::{Host, Port, Progress, fail};
@@ -15,7 +14,6 @@ use super::{Deployment, Program};
 use crate::engine::tasks::sleep;
 use crate::engine::{Input, Machine, Outbox};
 use crate::kv::clients::caller::Caller;
-use crate::kv::cluster::release::Release;
 use crate::kv::note::Note;
 use crate::scenario::Scenario;
 
@@ -26,26 +24,20 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 pub(super) struct Harness {
     deployment: Arc<Deployment>,
     host: Host,
-    /// The format version that the cluster reaches by itself.
-    level: Level,
     is_done: bool,
 }
 
 impl Harness {
     pub(super) fn new(deployment: Arc<Deployment>, scenario: &Scenario) -> Self {
-        let level: Level = if scenario.mixes_releases() {
-            Release::before(scenario).newest
-        } else {
-            Level::NEWEST
-        };
-        Self { deployment, host: Host::new(scenario, false), level, is_done: false }
+        Self { deployment, host: Host::new(scenario, false), is_done: false }
     }
 }
 
-async fn run(deployment: Arc<Deployment>, port: Port, level: Level) -> Result<(), String> {
+async fn run(deployment: Arc<Deployment>, port: Port) -> Result<(), String> {
     let (hidden, client): (Client, Client) =
         (port.connect(true), port.client().with_deadline(DEADLINE));
-    while !hidden.levels().await.is_ok_and(|levels| levels.level >= level && !levels.is_rising) {
+    // The application should not spend its first deadline on the forming of the cluster.
+    while hidden.keyspaces().await.is_err() {
         sleep(POLL_INTERVAL).await;
     }
     let call = async |name: &str, program: &Option<Program>| match program {
@@ -82,8 +74,8 @@ impl Machine for Harness {
 
     fn handle(&mut self, _now: u64, input: Input, out: &mut Outbox<Note>) {
         if let Input::Start = input {
-            let (deployment, level) = (Arc::clone(&self.deployment), self.level);
-            self.host.start(out, move |port| Box::pin(run(deployment, port, level)));
+            let deployment = Arc::clone(&self.deployment);
+            self.host.start(out, move |port| Box::pin(run(deployment, port)));
         }
         self.host.receive(&input);
         while let Some(progress) = self.host.next(&self.deployment, out) {

@@ -118,10 +118,6 @@ impl Workload for Supplied {
         true
     }
 
-    fn is_typed(&self) -> bool {
-        true
-    }
-
     fn application(&self, _scenario: &Scenario) -> Option<Application> {
         Some(Application::default())
     }

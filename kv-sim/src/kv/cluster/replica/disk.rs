@@ -134,7 +134,7 @@ impl Replica {
         entries: &[Entry],
         out: &mut Outbox<Note>,
     ) -> Option<StorageReply> {
-        if self.release != Release::NEWEST {
+        if self.release == Release::Previous {
             entries.iter().for_each(|entry| self.check_known(entry));
         }
         if let Some(admission) = &self.admission {
@@ -172,7 +172,7 @@ impl Replica {
     /// An entry that an earlier release does not know would end its process, at every start again.
     fn check_known(&self, entry: &Entry) {
         let level = Command::decode(&entry.payload).map(|command| command.level());
-        let is_known = level.as_ref().is_ok_and(|level| *level <= self.release.newest);
+        let is_known = level.as_ref().is_ok_and(|level| *level <= self.release.newest());
         assert!(is_known, "an entry that this release cannot read: {level:?}");
     }
 

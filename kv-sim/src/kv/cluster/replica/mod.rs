@@ -34,7 +34,7 @@ use crate::kv::checks::monitor::Probe;
 use crate::kv::checks::progress::Demand;
 use crate::kv::cluster::disks::RESERVE_BYTES;
 use crate::kv::cluster::inbox::Inbox;
-use crate::kv::cluster::release::{Release, Releases};
+use crate::kv::cluster::release::Release;
 use crate::kv::cluster::wall_clocks::WallClock;
 use crate::kv::cluster::work::{Work, Write};
 use crate::kv::note::Note;
@@ -98,7 +98,6 @@ pub struct Replica {
     /// The addresses that the node has told its driver since.
     dialled: SortedMap<NodeId, Address>,
     release: Release,
-    releases: Releases,
     scratch: Vec<u8>,
     /// The source of the observer, if the run has one.
     pub(in crate::kv) tap: Option<Tap>,
@@ -145,7 +144,7 @@ impl Replica {
         opened: Opened,
         disk: SimDisk,
         peers: Vec<(NodeId, Address)>,
-        (release, releases): (Release, Releases),
+        release: Release,
         last_token: u64,
         probe: Probe,
     ) -> Self {
@@ -153,7 +152,6 @@ impl Replica {
             probe,
             false_hashes: BTreeSet::new(),
             release,
-            releases,
             heard: SortedMap::new(),
             dialled: SortedMap::new(),
             peers,
@@ -309,12 +307,6 @@ impl Replica {
     fn deliver(&mut self, now: Instant, from: ProcessId, bytes: &Bytes, out: &mut Outbox<Note>) {
         match wire::decode(bytes) {
             Ok(Frame::Peer(frame)) => {
-                let is_known = frame.is_known_to(self.release.protocol);
-                // A delayed frame can outlive the process that it was written for, which a connection would not.
-                if !is_known && self.releases.is_downgraded(out.process()) {
-                    return;
-                }
-                assert!(is_known, "a message that this release cannot read: {frame:?}");
                 if self.node.map().is_some_and(|map| map.member(frame.from).is_none()) {
                     self.heard.insert(frame.from, from);
                 }
@@ -349,11 +341,7 @@ impl Replica {
             let handle = RequestHandle(self.last_handle);
             self.requests.insert(handle, (from, request.correlation));
             self.demand.on_request(handle, &request.body);
-            // The sender's side of the connection does this.
-            match request.body.for_version(self.release.protocol) {
-                Ok(body) => arrivals.push(Arrival::Request { handle, body, context, waited }),
-                Err(refusal) => self.reply(handle, ClientReply::Refused(refusal), out),
-            }
+            arrivals.push(Arrival::Request { handle, body: request.body, context, waited });
         }
         if let Some(admission) = &self.admission {
             admission.on_arrivals(out.process(), &arrivals, self.node.budget());
@@ -393,7 +381,6 @@ impl Replica {
         }
         self.demand.on_reply(handle, &body);
         let (client, correlation) = self.requests.remove(&handle).expect("a request has one reply");
-        let body = body.for_version(self.releases.version_of(client));
         out.send(client, wire::encode(&Frame::Reply(ReplyFrame { correlation, body })).into());
     }
 
@@ -404,7 +391,6 @@ impl Replica {
             match output {
                 Output::Send(frame) => {
                     if let Some(to) = self.server_of(frame.to) {
-                        let frame = frame.for_version(self.releases.version_of(to));
                         out.send(to, wire::encode(&Frame::Peer(frame)).into());
                     }
                 }

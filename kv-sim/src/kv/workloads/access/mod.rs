@@ -71,10 +71,6 @@ impl Workload for Access {
         WorkloadKind { rate_per_client: Some(RATE), ..crashing("access", 6) }
     }
 
-    fn is_typed(&self) -> bool {
-        true
-    }
-
     fn has_users(&self) -> bool {
         true
     }
@@ -91,8 +87,7 @@ impl Workload for Access {
         }
         // The model must know when each change of the administrator is complete.
         let crash_rate: u32 = if share.client == 0 { 0 } else { scenario.workload.abandon_rate };
-        let framing =
-            if scenario.mixes_releases() { Framing::WithContext } else { Framing::Batched };
+        let framing = Framing::Batched;
         Setup { crash_rate, framing, ..Setup::new(scenario) }.spawn(
             scenario,
             &boot,

@@ -35,10 +35,6 @@ impl Workload for Tokens {
         crashing("tokens", 1)
     }
 
-    fn is_typed(&self) -> bool {
-        true
-    }
-
     fn has_users(&self) -> bool {
         true
     }

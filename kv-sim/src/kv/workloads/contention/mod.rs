@@ -34,16 +34,12 @@ pub(super) const NATIVE: Contention = Contention("contention-native", &[Api::Nat
 pub(super) const REDIS: Contention =
     Contention("contention-redis", &[Api::Multi, Api::Script, Api::UndeclaredScript]);
 pub(super) const SQL: Contention = Contention("contention-sql", &[Api::Sql, Api::SqlScan]);
-pub(super) const MIXED: Contention = Contention(
-    "contention-mixed",
-    &[Api::Native, Api::Multi, Api::Sql, Api::Script, Api::OldNative],
-);
+pub(super) const MIXED: Contention =
+    Contention("contention-mixed", &[Api::Native, Api::Multi, Api::Sql, Api::Script]);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Api {
     Native,
-    /// The Rust client of 0.4.0, which does not tell leaders for how long a transaction has run.
-    OldNative,
     Multi,
     Script,
     /// A script that does not declare its keys, and so locks them in no particular order.
@@ -68,10 +64,6 @@ impl Workload for Contention {
         }
     }
 
-    fn is_typed(&self) -> bool {
-        true
-    }
-
     fn client(&self, scenario: &Scenario, boot: Boot) -> Box<dyn Caller> {
         let share = Share::new(scenario, &boot);
         let api = self.1[share.client as usize % self.1.len()];
@@ -82,8 +74,7 @@ impl Workload for Contention {
         if matches!(api, Api::Multi | Api::Script | Api::UndeclaredScript) {
             return redis::spawn(scenario, &boot, bank, api);
         }
-        let sends_hints = api != Api::OldNative;
-        let setup = Setup { measures_calls: false, sends_hints, ..Setup::new(scenario) };
+        let setup = Setup { measures_calls: false, ..Setup::new(scenario) };
         setup.spawn(scenario, &boot, |store| run(store, bank, api, share, scenario.clone()))
     }
 

@@ -56,14 +56,6 @@ impl Workload for Etcd {
         crashing(if *self == Self::Mixed { "etcd" } else { "etcd-bursts" }, 8)
     }
 
-    fn is_typed(&self) -> bool {
-        true
-    }
-
-    fn earlier_client_count(&self, _scenario: &Scenario) -> u16 {
-        0
-    }
-
     fn client(&self, scenario: &Scenario, boot: Boot) -> Box<dyn Caller> {
         let (share, rng) = (Share::new(scenario, &boot), Rng::fork(boot.seed, "operations", 0));
         tasks::client(scenario, &boot, |store| run(*self, store, scenario.clone(), share, rng))

@@ -37,10 +37,6 @@ impl Workload for Mixed {
         WorkloadKind { rate_per_client: Some(10.0), ..crashing("eventual-mixed", 8) }
     }
 
-    fn is_typed(&self) -> bool {
-        true
-    }
-
     fn client(&self, scenario: &Scenario, boot: Boot) -> Box<dyn Caller> {
         let (rng, share) = (Rng::fork(boot.seed, "operations", 0), Share::new(scenario, &boot));
         tasks::client(scenario, &boot, |store| {

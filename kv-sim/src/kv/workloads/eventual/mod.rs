@@ -28,10 +28,6 @@ impl Workload for Eventual {
         WorkloadKind { rate_per_client: Some(5.0), ..crashing(Scenario::EVENTUAL, 4) }
     }
 
-    fn is_typed(&self) -> bool {
-        true
-    }
-
     fn client(&self, scenario: &Scenario, boot: Boot) -> Box<dyn Caller> {
         let setup = Setup::recorded(scenario, &Share::new(scenario, &boot));
         setup.spawn(scenario, &boot, |store| calls::Calls::new(store, scenario, &boot).run())

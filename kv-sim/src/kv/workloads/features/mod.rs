@@ -66,19 +66,14 @@ impl Workload for Features {
     }
 
     fn check(&self, scenario: &Scenario) -> Result<(), String> {
-        let conflicts: [(bool, &str); 3] = [
+        let conflicts: [(bool, &str); 2] = [
             (!scenario.beside.is_empty(), "other workloads in `beside`"),
-            (scenario.earlier_release.is_some(), "`faults.exchange`"),
             (scenario.cluster.is_born_closed, "`cluster.first_rights`"),
         ];
         match conflicts.into_iter().find(|(is_set, _)| *is_set) {
             Some((_, what)) => Err(format!("\"{NAME}\" cannot be combined with {what}")),
             None => Ok(()),
         }
-    }
-
-    fn is_typed(&self) -> bool {
-        true
     }
 
     fn has_users(&self) -> bool {

@@ -105,14 +105,6 @@ impl Workload for Forms {
         crashing("index-forms", 8)
     }
 
-    fn is_typed(&self) -> bool {
-        true
-    }
-
-    fn earlier_client_count(&self, _scenario: &Scenario) -> u16 {
-        0
-    }
-
     fn client(&self, scenario: &Scenario, boot: Boot) -> Box<dyn Caller> {
         let (mut rng, share) = (Rng::fork(boot.seed, "operations", 0), Share::new(scenario, &boot));
         let own: Scenario = scenario.clone();

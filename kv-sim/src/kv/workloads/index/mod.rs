@@ -25,14 +25,6 @@ impl Workload for Indexes {
         WorkloadKind { rate_per_client: Some(10.0), ..crashing("index", 12) }
     }
 
-    fn is_typed(&self) -> bool {
-        true
-    }
-
-    fn earlier_client_count(&self, scenario: &Scenario) -> u16 {
-        scenario.workload.clients / 3
-    }
-
     fn client(&self, scenario: &Scenario, boot: Boot) -> Box<dyn Caller> {
         let setup = Setup::batching(scenario, &Share::new(scenario, &boot));
         setup.spawn(scenario, &boot, |store| program::Program::new(store, scenario, &boot).run())

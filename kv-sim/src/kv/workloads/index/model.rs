@@ -47,7 +47,7 @@ impl Record {
 pub(super) struct Design {
     pub(super) is_json: bool,
     pub(super) is_unique: bool,
-    /// True if an index over JSON ends with the boolean column `b`, which hides it from clients of 0.3.0.
+    /// True if an index over JSON ends with the boolean column `b`.
     pub(super) has_boolean: bool,
 }
 

@@ -45,14 +45,6 @@ impl Workload for Keyspaces {
         WorkloadKind { rate_per_client: Some(15.0), ..WorkloadKind::new("keyspaces", 5) }
     }
 
-    fn is_typed(&self) -> bool {
-        true
-    }
-
-    fn earlier_client_count(&self, _scenario: &Scenario) -> u16 {
-        0
-    }
-
     fn client(&self, scenario: &Scenario, boot: Boot) -> Box<dyn Caller> {
         let (rng, share) = (Rng::fork(boot.seed, "operations", 0), Share::new(scenario, &boot));
         let mut scenario: Scenario = scenario.clone();

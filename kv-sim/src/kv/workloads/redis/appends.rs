@@ -44,10 +44,6 @@ impl Workload for Appends {
         crashing(name, 18)
     }
 
-    fn is_typed(&self) -> bool {
-        true
-    }
-
     fn client(&self, scenario: &Scenario, boot: Boot) -> Box<dyn Caller> {
         let is_crowd: bool = *self == Self::Crowds;
         let connection_count: usize = if is_crowd { 12 } else { 3 };

@@ -33,10 +33,6 @@ impl Workload for Caches {
         WorkloadKind { uses: &[], ..WorkloadKind::new(NAME, 1) }
     }
 
-    fn is_typed(&self) -> bool {
-        true
-    }
-
     fn client(&self, scenario: &Scenario, boot: Boot) -> Box<dyn Caller> {
         spawn(scenario, &boot, |_, share| Connections::new(Cacher(share, false), boot.seed))
     }

@@ -40,10 +40,6 @@ impl Workload for Expiry {
         Err(format!("`{NAME}` flushes databases, so it must run alone"))
     }
 
-    fn is_typed(&self) -> bool {
-        true
-    }
-
     fn client(&self, scenario: &Scenario, boot: Boot) -> Box<dyn Caller> {
         spawn(scenario, &boot, |port, share| Rounds {
             rng: Rng::fork(boot.seed, "operations", 0),

@@ -44,10 +44,6 @@ impl Workload for Failover {
         WorkloadKind { uses: &[], ..WorkloadKind::new(NAME, 1) }
     }
 
-    fn is_typed(&self) -> bool {
-        true
-    }
-
     fn client(&self, scenario: &Scenario, boot: Boot) -> Box<dyn Caller> {
         let election_max = Duration::from_nanos(scenario.cluster.election_max);
         spawn(scenario, &boot, |_, share| {

@@ -51,7 +51,7 @@ pub(crate) fn spawn<P: Program>(
 ) -> Box<dyn Caller> {
     let (share, cluster) = (Share::new(scenario, boot), &scenario.cluster);
     let part_of: Option<u16> = P::IS_MORTAL.then_some(share.client as u16 % cluster.nodes);
-    let framing = if scenario.mixes_releases() { Framing::Packed } else { Framing::Batched };
+    let framing = Framing::Batched;
     let setup = Setup { framing, part_of, ..Setup::new(scenario) };
     let addresses = |count: u16| (0..count).map(ProcessId::Server).map(address_of).collect();
     let mut config = Config::new(addresses(cluster.nodes));

@@ -36,10 +36,6 @@ impl Workload for Queue {
         WorkloadKind::new("redis-queue", 1)
     }
 
-    fn is_typed(&self) -> bool {
-        true
-    }
-
     fn client(&self, scenario: &Scenario, boot: Boot) -> Box<dyn Caller> {
         spawn(scenario, &boot, |port, share| Worker {
             process: share.client,

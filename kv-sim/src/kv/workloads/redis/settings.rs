@@ -69,10 +69,6 @@ impl Workload for Settings {
         ))
     }
 
-    fn is_typed(&self) -> bool {
-        true
-    }
-
     fn client(&self, scenario: &Scenario, boot: Boot) -> Box<dyn Caller> {
         let (own, share) = (scenario.clone(), Share::new(scenario, &boot));
         if share.client > 0 {

@@ -47,10 +47,6 @@ impl Workload for Sharing {
         WorkloadKind { uses: &[], ..WorkloadKind::new(NAME, 1) }
     }
 
-    fn is_typed(&self) -> bool {
-        true
-    }
-
     fn client(&self, scenario: &Scenario, boot: Boot) -> Box<dyn Caller> {
         let share = Share::new(scenario, &boot);
         if share.client == 0 {

@@ -34,10 +34,6 @@ impl Workload for Topics {
         WorkloadKind { uses: &[], ..WorkloadKind::new(NAME, 1) }
     }
 
-    fn is_typed(&self) -> bool {
-        true
-    }
-
     fn client(&self, scenario: &Scenario, boot: Boot) -> Box<dyn Caller> {
         spawn(scenario, &boot, |_, share| Connections::new(Talker(share), boot.seed))
     }

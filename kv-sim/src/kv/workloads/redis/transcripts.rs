@@ -38,15 +38,6 @@ impl Workload for Transcripts {
         }
     }
 
-    fn is_typed(&self) -> bool {
-        true
-    }
-
-    // The transcripts have commands that the frontend of an earlier release lacks.
-    fn earlier_client_count(&self, _scenario: &Scenario) -> u16 {
-        0
-    }
-
     fn client(&self, scenario: &Scenario, boot: Boot) -> Box<dyn Caller> {
         spawn(scenario, &boot, |_, share| {
             let has_empty_databases: bool = share.client < OWNER_COUNT;

@@ -48,10 +48,6 @@ impl Workload for Sql {
         WorkloadKind { rate_per_client: Some(10.0), ..crashing("sql", 8) }
     }
 
-    fn is_typed(&self) -> bool {
-        true
-    }
-
     fn client(&self, scenario: &Scenario, boot: Boot) -> Box<dyn Caller> {
         let (rng, share) = (Rng::fork(boot.seed, "operations", 0), Share::new(scenario, &boot));
         // Small pages, so that a query has many.
@@ -63,7 +59,7 @@ impl Workload for Sql {
         })
     }
 
-    fn history(&self, scenario: &Scenario) -> Box<dyn History> {
+    fn history(&self, _scenario: &Scenario) -> Box<dyn History> {
         const CHECKS: &[(&str, &[Proof])] = &[
             (
                 "sums",
@@ -72,13 +68,8 @@ impl Workload for Sql {
             ("queries", &[Proof::Build, Proof::Query]),
             ("writes", &[Proof::OwnCommit]),
         ];
-        Recorder::of(if has_keyed_tables(scenario) { CHECKS } else { &CHECKS[..2] })
+        Recorder::of(CHECKS)
     }
-}
-
-/// Clients of earlier releases cannot use tables with a primary key.
-fn has_keyed_tables(scenario: &Scenario) -> bool {
-    scenario.earlier_release.is_none()
 }
 
 /// Runs statements that may be repeated until they have all succeeded, or the liveness phase begins.
@@ -108,7 +99,6 @@ impl Program {
     async fn work(&mut self) {
         let pause: u64 = (1e9 / self.scenario.workload.rate_per_client.unwrap_or(100.0)) as u64;
         let (is_manager, mut is_loaded) = (self.share.client + 1 == self.share.client_count, false);
-        let has_keyed: bool = has_keyed_tables(&self.scenario);
         while self.store.next_operation(self.rng.exponential(pause), &mut self.rng).await {
             let (table, mut sql): (Table, Session<Store>) = (
                 TABLES[self.rng.index(2)],
@@ -120,15 +110,13 @@ impl Program {
             }
             let keyed: Table = writes::TABLES[self.rng.index(2)];
             let result: Result = match self.rng.below(25) {
-                0..10 if is_manager && has_keyed => self.manage(&mut sql, keyed).await,
+                0..10 if is_manager => self.manage(&mut sql, keyed).await,
                 _ if is_manager => self.manage(&mut sql, table).await,
                 0..3 => self.transfer(&mut sql, table).await,
                 3..5 => self.transact(&mut sql, table).await,
                 5..8 => self.sum(&mut sql, table, 0).await,
                 8..13 => self.disturb(&mut sql, table).await,
-                13..18 if has_keyed => {
-                    writes::run(&self.store, &mut self.rng, &mut sql, keyed).await
-                }
+                13..18 => writes::run(&self.store, &mut self.rng, &mut sql, keyed).await,
                 _ => self.ask(&mut sql, table).await,
             };
             // Faults cause the other errors all the time.
@@ -147,7 +135,7 @@ impl Program {
 
     /// Returns whether both tables have their accounts. The manager sees to it.
     async fn load(&self, sql: &mut Session<Store>, is_manager: bool) -> Result<bool> {
-        if is_manager && has_keyed_tables(&self.scenario) {
+        if is_manager {
             writes::create_tables(sql).await?;
         }
         for table @ Table { name, source, prefix } in TABLES {

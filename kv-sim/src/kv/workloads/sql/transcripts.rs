@@ -28,10 +28,6 @@ impl Workload for Transcripts {
         WorkloadKind { uses: &[], rate_per_client: Some(1.0), ..WorkloadKind::new(NAME, 1) }
     }
 
-    fn is_typed(&self) -> bool {
-        true
-    }
-
     fn client(&self, scenario: &Scenario, boot: Boot) -> Box<dyn Caller> {
         let (mut share, mut pace) =
             (Share::new(scenario, &boot), Pace::new(scenario, &boot, "pace"));

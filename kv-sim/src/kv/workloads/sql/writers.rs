@@ -24,10 +24,6 @@ impl Workload for Writers {
         WorkloadKind { uses: &[], ..WorkloadKind::new(NAME, 1) }
     }
 
-    fn is_typed(&self) -> bool {
-        true
-    }
-
     fn client(&self, scenario: &Scenario, boot: Boot) -> Box<dyn Caller> {
         let (rng, share) = (Rng::fork(boot.seed, "operations", 0), Share::new(scenario, &boot));
         tasks::client(scenario, &boot, |store| run(store, rng, share, scenario.clone()))

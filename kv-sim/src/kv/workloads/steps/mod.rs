@@ -63,10 +63,6 @@ impl Workload for Steps {
         }
     }
 
-    fn is_typed(&self) -> bool {
-        true
-    }
-
     fn breaks_rules(&self) -> bool {
         true
     }

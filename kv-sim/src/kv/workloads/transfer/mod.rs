@@ -66,14 +66,6 @@ impl Workload for Transfer {
         WorkloadKind { rate_per_client: Some(5.0), ..crashing(name, 12) }
     }
 
-    fn is_typed(&self) -> bool {
-        true
-    }
-
-    fn earlier_client_count(&self, _scenario: &Scenario) -> u16 {
-        0
-    }
-
     fn client(&self, scenario: &Scenario, boot: Boot) -> Box<dyn Caller> {
         let (mut rng, share) = (Rng::fork(boot.seed, "operations", 0), Share::new(scenario, &boot));
         // An eventual keyspace shows exactly what was written only if each node has every write, and keeps it.

@@ -122,9 +122,7 @@ impl Calls {
             [(key.clone(), read_all(ops.kind_of(number))), (key, Op::Key(KeyOp::Delete))]
         });
         let keyspace = (format!("c{}", share.client), None);
-        // Clients of an earlier release cannot.
-        let undrop_count: u32 =
-            if scenario.mixes_releases() || share.client % 2 == 0 { 0 } else { 2 };
+        let undrop_count: u32 = if share.client % 2 == 0 { 0 } else { 2 };
         let (last_work, pace) = (last_work.collect(), Pace::new(scenario, boot, "pace"));
         let process: u64 = share.client;
         Self {
@@ -228,7 +226,7 @@ impl Calls {
         Ok(job.ran)
     }
 
-    /// The next call of a job. Half of the gets and sets are those of the first release.
+    /// The next call of a job. Half of the gets and sets are untyped.
     fn next_call(&mut self, job: &Job) -> Option<Call> {
         let is_plain = self.ops.rng.chance(500_000) && !job.is_last_work;
         let step = job.left.front().cloned().map(|(key, op)| match op {

@@ -48,10 +48,6 @@ impl Workload for Values {
         WorkloadKind { rate_per_client: Some(10.0), ..crashing(self.0, 20) }
     }
 
-    fn is_typed(&self) -> bool {
-        true
-    }
-
     fn client(&self, scenario: &Scenario, boot: Boot) -> Box<dyn Caller> {
         let recorded = Setup::recorded(scenario, &Share::new(scenario, &boot));
         let setup =

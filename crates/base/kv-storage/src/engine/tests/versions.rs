@@ -147,7 +147,7 @@ fn dropped_keyspace_cannot_be_read_at_any_timestamp() {
     };
     let fetch = Fetch { keys: vec![key(0, b"k"), key(1, b"k")], need: None, waits: true };
     let queries: [Query; 2] = [Query::Get { key: key(1, b"k") }, Query::Fetch(fetch.into())];
-    apply_next(&mut engine, &Command::Level(FormatLevel::VALUES));
+    apply_next(&mut engine, &Command::Level(FormatLevel::NEWEST));
     change(&mut engine, 1, KeyspaceChange::Create("a".into(), Vec::new()));
     assert_eq!(queries.each_ref().map(|query| read(&mut engine, query)), [None, None]);
     change(&mut engine, 2, KeyspaceChange::Drop("a".into()));
@@ -253,7 +253,7 @@ fn running_cleaning_does_not_copy_what_became_unreadable_meanwhile() {
     let disk: SimDisk = SimDisk::new();
     let mut engine: Engine = open(&disk);
     let bytes = |engine: &Engine| engine.stats().unwrap().level_bytes.iter().sum::<u64>();
-    apply_next(&mut engine, &Command::Level(FormatLevel::VALUES));
+    apply_next(&mut engine, &Command::Level(FormatLevel::NEWEST));
     for name in (0..200).map(|number: u32| number.to_string()) {
         apply_op(&mut engine, SHARD, put(&name, vec![7; 1_000]));
         apply_op(&mut engine, SHARD, WriteOp::Delete { key: key(0, name.as_bytes()) });

@@ -17,7 +17,6 @@ use super::{
 use crate::codec;
 use crate::id::KeyspaceId;
 use crate::keyspace::{Catalog, DEFAULT_NAME};
-use crate::level::FormatLevel;
 use crate::op::KEY_BYTES_MAX;
 use crate::values::{ErrorKind, ValueError};
 
@@ -78,28 +77,7 @@ pub enum AccessChange {
     AdoptWith(Box<Access>, Extras),
 }
 
-impl AccessChange {
-    /// Returns the format version that this change requires.
-    pub fn level(&self) -> FormatLevel {
-        match self {
-            Self::AddUser(..)
-            | Self::RemoveUser(_)
-            | Self::SetPassword(..)
-            | Self::Assign(..)
-            | Self::Unassign(..)
-            | Self::AddToken(..)
-            | Self::RemoveToken(..)
-            | Self::SetLimits(..)
-            | Self::AddRole(_)
-            | Self::RemoveRole(_)
-            | Self::SetRight(..)
-            | Self::Adopt(_) => FormatLevel::ACCESS,
-            Self::AddExpiringToken { .. } | Self::SetBackup(..) | Self::AdoptWith(..) => {
-                FormatLevel::ACCESS_EXTRAS
-            }
-        }
-    }
-}
+impl AccessChange {}
 
 /// The change in words, without hashes.
 impl fmt::Display for AccessChange {

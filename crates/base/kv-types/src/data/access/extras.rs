@@ -40,20 +40,6 @@ impl Access {
         Self { extras, ..self.clone() }
     }
 
-    /// The view for a client that cannot read extras. Expiring tokens lose their digests, because a backup taken by
-    /// that client would otherwise make them permanent.
-    pub(crate) fn without_extras(&self) -> Self {
-        let mut plain: Self = self.with_extras(Extras::default());
-        for (id, user) in &mut plain.users {
-            for (credential, digest) in user.tokens.values_mut() {
-                if self.expiry_ms(Login { user: *id, credential: *credential }).is_some() {
-                    *digest = [0; 32];
-                }
-            }
-        }
-        plain
-    }
-
     /// Returns when the token of a login expires, as Unix time in milliseconds.
     pub fn expiry_ms(&self, login: Login) -> Option<u64> {
         self.extras.expiries.get(&login).copied()

@@ -126,11 +126,8 @@ fn request_count(request: &ClientRequest) -> usize {
 fn is_work(request: &ClientRequest, is_admin: impl Fn() -> bool) -> bool {
     let ends = |step: &TxnRequest| matches!(step, TxnRequest::Beat | TxnRequest::Rollback);
     match request {
-        ClientRequest::Txn { step, .. } => !ends(step),
         ClientRequest::TxnWith(with) => !ends(&with.step),
-        ClientRequest::TxnUntil { step, .. } | ClientRequest::TxnChecked { step, .. } => {
-            !ends(step)
-        }
+
         ClientRequest::ChangeKeyspace { change, .. } => match change {
             KeyspaceChange::Release(_) => false,
             KeyspaceChange::Access { change, .. }

@@ -138,11 +138,11 @@ pub struct User {
     last_credential: u32,
 }
 
-/// All users and roles of a cluster. Requires format version 2.
+/// All users and roles of a cluster.
 ///
 /// - The [`ANONYMOUS`] user and role always exist, as does every role that is assigned to a user.
 /// - Once `version` is at least 1, the system keyspaces exist, so a wildcard grant can never come to cover one.
-#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Access {
     /// The number of changes so far.
     pub version: u64,
@@ -158,19 +158,6 @@ pub struct Access {
     /// The time against which tokens expire, in milliseconds since 1970. It is zero in the replicated state.
     #[serde(skip)]
     clock_ms: u64,
-}
-
-// The frames recorded from earlier releases are compared as text, so extras appear only when there are any.
-impl fmt::Debug for Access {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let mut out = f.debug_struct("Access");
-        out.field("version", &self.version).field("users", &self.users).field("roles", &self.roles);
-        out.field("last_user", &self.last_user).field("system", &self.system);
-        if let Some(extras) = self.extras() {
-            out.field("extras", extras);
-        }
-        out.finish()
-    }
 }
 
 /// The users and roles that the caller may see, as reported by the meta leader.

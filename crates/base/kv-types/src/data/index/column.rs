@@ -14,7 +14,6 @@ use serde::{Deserialize, Serialize};
 use super::json::{self, Json};
 use super::row::Scalar;
 use super::shape::invalid;
-use crate::level::FormatLevel;
 use crate::values::ValueError;
 
 /// The type of an index or table column. For numbers, prefer the `V2` types unless you run clients older than 0.4.0.
@@ -27,11 +26,11 @@ pub enum ColumnType {
     Integer,
     /// A finite number, rounded to a 64-bit float.
     Float,
-    /// A whole 64-bit number in any notation, such as `7.0`. `true` and `false` are 1 and 0. Requires format version 3.
+    /// A whole 64-bit number in any notation, such as `7.0`. `true` and `false` are 1 and 0.
     IntegerV2,
-    /// Like [`Self::Float`], but `true` and `false` are 1 and 0. Requires format version 3.
+    /// Like [`Self::Float`], but `true` and `false` are 1 and 0.
     FloatV2,
-    /// `true` or 1, and `false` or 0, read as integers. Requires format version 3.
+    /// `true` or 1, and `false` or 0, read as integers.
     Boolean,
 }
 
@@ -39,11 +38,16 @@ impl ColumnType {
     const ALL: [Self; 6] =
         [Self::Text, Self::Integer, Self::Float, Self::IntegerV2, Self::FloatV2, Self::Boolean];
 
+    /// Returns whether the type reads `true` and `false` as 1 and 0.
+    pub fn reads_booleans(self) -> bool {
+        matches!(self, Self::IntegerV2 | Self::FloatV2 | Self::Boolean)
+    }
+
     /// Parses the contents of a hash field. Returns NULL if they do not fit this type.
     pub fn read(self, text: Bytes) -> Scalar {
         let word: Option<&str> = match str::from_utf8(&text) {
-            Ok("true") if self.level() >= FormatLevel::JSON_V2 => Some("1"),
-            Ok("false") if self.level() >= FormatLevel::JSON_V2 => Some("0"),
+            Ok("true") if self.reads_booleans() => Some("1"),
+            Ok("false") if self.reads_booleans() => Some("0"),
             word => word.ok(),
         };
         match self {
@@ -91,14 +95,6 @@ impl ColumnType {
             Self::Integer => Self::IntegerV2,
             Self::Float => Self::FloatV2,
             Self::Text | Self::IntegerV2 | Self::FloatV2 | Self::Boolean => self,
-        }
-    }
-
-    /// Returns the format version that this type requires.
-    pub fn level(self) -> FormatLevel {
-        match self {
-            Self::Text | Self::Integer | Self::Float => FormatLevel::INDEXES,
-            Self::IntegerV2 | Self::FloatV2 | Self::Boolean => FormatLevel::JSON_V2,
         }
     }
 }

@@ -12,7 +12,6 @@ use super::column::{Column, ColumnType};
 use super::row::{END, NUMBER, Scalar, TEXT_BYTES_MAX, begin_text};
 use super::shape::{Shape, invalid};
 use crate::id::Timestamp;
-use crate::level::FormatLevel;
 use crate::op::{Direction, Key, KeyRange, PageLimit};
 use crate::program::Program;
 use crate::values::ValueError;
@@ -248,11 +247,6 @@ impl Select {
             | Selection::Keys { range, limit, direction } => Some((range, *limit, *direction)),
             Selection::Holders { .. } => None,
         }
-    }
-
-    /// The level of the first release that can decode this request.
-    pub(crate) fn level(&self) -> FormatLevel {
-        self.program.iter().map(|program| program.level()).fold(self.shape.level(), Ord::max)
     }
 
     /// The most shards that answer this query in one request, at least one. Together they read no more rows than fit

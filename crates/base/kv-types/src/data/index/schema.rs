@@ -13,7 +13,6 @@ use crate::codec;
 use crate::feed::Feed;
 use crate::id::KeyspaceId;
 use crate::keyspace::is_plain_name;
-use crate::level::FormatLevel;
 use crate::op::Key;
 use crate::values::{ErrorKind, ValueError};
 
@@ -23,7 +22,7 @@ pub const INDEXES_MAX: usize = 64;
 const SCHEMA_BYTES_MAX: usize = 32 * 1024;
 /// The highest id, so that the rows stay in their range of keyspaces.
 const ID_MAX: u32 = (1 << 28) - 1;
-/// The bit of a check mark which says that the writer has seen the unique indexes of level 3.
+/// A bit of a check mark that leaders of protocol 12 demand under a unique index with a boolean or lenient column.
 const CHECKED_V2: u64 = 1 << 63;
 
 /// An index.
@@ -44,10 +43,6 @@ pub struct Index {
 }
 
 impl Index {
-    fn has_v2_types(&self) -> bool {
-        self.shape.level() >= FormatLevel::JSON_V2
-    }
-
     /// The refusal of a write that would give two keys the same values. It names no other key: the writer may have no
     /// business with that.
     pub fn duplicate(&self) -> ValueError {
@@ -108,14 +103,6 @@ pub enum SchemaChange {
 }
 
 impl SchemaChange {
-    /// The lowest level at which the change can be logged.
-    pub(crate) fn level(&self) -> FormatLevel {
-        if let Self::BackupFeed(_) = self {
-            return FormatLevel::BACKUP_FEEDS;
-        }
-        if let Self::Create { shape, .. } = self { shape.level() } else { FormatLevel::INDEXES }
-    }
-
     /// Checks all that depends on no schema.
     ///
     /// # Errors
@@ -205,46 +192,13 @@ impl Schema {
 
     /// The value with which a commit states that it has checked the unique indexes of this schema.
     pub fn check_mark(&self) -> u64 {
-        if self.enforced().any(Index::has_v2_types) {
-            self.version | CHECKED_V2
-        } else {
-            self.version
-        }
+        if self.enforced().next().is_some() { self.version | CHECKED_V2 } else { self.version }
     }
 
     /// A unique index over a key that is newer than the schema of a writer with this check mark.
     pub fn unchecked(&self, key: &Key, mark: u64) -> Option<&Index> {
         let version: u64 = mark & !CHECKED_V2;
         self.indexes().find(|index| index.enforced_at > Some(version) && index.shape.covers(key))
-    }
-
-    /// A unique index over a key that was left out of the schema of a writer with this check mark.
-    pub fn hidden(&self, key: &Key, mark: u64) -> Option<&Index> {
-        let is_hidden = |index: &&Index| {
-            mark & CHECKED_V2 == 0 && index.has_v2_types() && index.enforced_at <= Some(mark)
-        };
-        self.enforced().filter(is_hidden).find(|index| index.shape.covers(key))
-    }
-
-    /// The lowest level at which this schema can be stored.
-    pub(crate) fn level(&self) -> FormatLevel {
-        let indexes = self.indexes().map(|index| index.shape.level());
-        let feeds = self.backup_feeds().map(|_| FormatLevel::BACKUP_FEEDS);
-        indexes.chain(feeds).fold(FormatLevel::INDEXES, Ord::max)
-    }
-
-    /// Removes the backup feeds, which clients of protocol 11 cannot decode, and keeps the version.
-    pub(crate) fn hide_backup_feeds(self: &mut Arc<Self>) {
-        if self.backup_feeds().next().is_some() {
-            Arc::make_mut(self).items.retain(|item| !matches!(item, Item::BackupFeed(..)));
-        }
-    }
-
-    /// Removes the indexes that clients of protocol 10 cannot decode, and keeps the version.
-    pub(crate) fn hide_v2_indexes(self: &mut Arc<Self>) {
-        if self.indexes().any(Index::has_v2_types) {
-            Arc::make_mut(self).remove(Index::has_v2_types);
-        }
     }
 
     /// The next version, without the indexes and feeds of some keyspaces; none if they have none.

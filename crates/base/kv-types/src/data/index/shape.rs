@@ -11,7 +11,6 @@ use super::column::Column;
 use super::json;
 use super::row::Scalar;
 use crate::codec;
-use crate::level::FormatLevel;
 use crate::op::{Key, KeyRange};
 use crate::values::{ErrorKind, ValueError};
 
@@ -76,11 +75,6 @@ impl Shape {
         let text = "an eventual keyspace cannot have indexes; keep these keys in a strict one";
         let is_strict = self.prefix.keyspace.is_of_clients() && !self.prefix.keyspace.is_eventual();
         if is_strict { Ok(()) } else { Err(invalid(text)) }
-    }
-
-    /// The lowest level at which an index can have this shape.
-    pub fn level(&self) -> FormatLevel {
-        self.columns.iter().map(|column| column.kind.level()).fold(FormatLevel::INDEXES, Ord::max)
     }
 
     /// Returns whether a key lies below the prefix.

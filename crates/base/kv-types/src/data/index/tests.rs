@@ -13,7 +13,6 @@ use super::*;
 use crate::id::KeyspaceId;
 use crate::op::Key;
 use crate::values::ErrorKind;
-use crate::wire::ClientReply;
 
 fn shape(source: Source, columns: &[&str]) -> Arc<Shape> {
     let columns: Vec<Column> = columns.iter().map(|column| column.parse().unwrap()).collect();
@@ -139,30 +138,15 @@ fn unreadable_values_differ_from_missing_ones() {
 }
 
 #[test]
-fn protocol_10_never_carries_v2_types_and_its_writers_are_recognized() {
+fn a_writer_with_an_outdated_schema_is_recognized() {
     let (mut schema, key) = (Schema::default(), Key::new("p/1"));
-    for (id, name, column) in [(1, "old", "a:integer"), (2, "new", "a:integer-v2")] {
-        let shape: Arc<Shape> = shape(Source::Fields, &[column]);
-        let select: Select = Lookup::all().select(&shape).unwrap();
-        let create = SchemaChange::Create { name: name.into(), shape, is_unique: true };
-        assert_eq!([create.level().0, select.level().0], [id + 1; 2]);
-        schema.change(create).unwrap();
+    for (id, name) in [(1, "first"), (2, "second")] {
+        let shape = shape(Source::Fields, &["a:integer"]);
+        schema.change(SchemaChange::Create { name: name.into(), shape, is_unique: true }).unwrap();
         schema.change(SchemaChange::Enforce(id)).unwrap();
-        assert_eq!(schema.level().0, id + 1);
     }
-    for (version, index_count, hidden_id) in [(10, 1, Some(2)), (11, 2, None)] {
-        let reply = ClientReply::Unchecked { schema: schema.clone().into(), index: "new".into() };
-        let ClientReply::Unchecked { schema: seen, .. } = reply.for_version(version) else {
-            panic!("the reply has changed its kind");
-        };
-        assert_eq!(seen.indexes().count(), index_count);
-        assert_eq!(schema.unchecked(&key, seen.check_mark()), None);
-        assert_eq!(schema.hidden(&key, seen.check_mark()).map(|index| index.id), hidden_id);
-        assert_eq!(schema.hidden(&Key::new("q/1"), seen.check_mark()), None);
-    }
-    // A current client with an outdated schema gets to retry.
-    let mark: u64 = schema.check_mark();
-    assert!(schema.hidden(&key, 3).is_none() && schema.unchecked(&key, 3).is_some());
+    let mark = schema.check_mark();
+    assert!(schema.unchecked(&key, mark).is_none() && schema.unchecked(&key, 3).is_some());
     for change in [SchemaChange::Finish(2), SchemaChange::Rebuild(2), SchemaChange::Enforce(3)] {
         schema.change(change).unwrap();
     }

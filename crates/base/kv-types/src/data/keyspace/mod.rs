@@ -32,7 +32,6 @@ use crate::cluster::{ClusterMap, MEMBERS_MAX};
 use crate::eventual::ring::Ring;
 use crate::id::{KeyspaceId, NodeId, ShardId, Timestamp};
 use crate::index::SchemaChange;
-use crate::level::FormatLevel;
 use crate::op::Key;
 use crate::values::{ErrorKind, ValueError};
 
@@ -268,7 +267,7 @@ impl Keyspace {
     fn set(&mut self, settings: Vec<Setting>) {
         for setting in settings {
             self.settings.retain(|old| !old.is_like(setting));
-            // A lifted seal leaves no trace, so that clients of earlier releases can read the keyspace.
+            // A lifted seal leaves no trace, so that the keyspace equals one that never had it.
             self.settings.extend((setting != Setting::Sealed(None)).then_some(setting));
             self.is_full &= !matches!(setting, Setting::BytesMax(_));
         }
@@ -358,25 +357,6 @@ pub fn check_new_name(name: &str) -> Result<(), ValueError> {
 }
 
 impl KeyspaceChange {
-    /// The level from which on a log may hold it.
-    pub(crate) fn level(&self) -> FormatLevel {
-        match self {
-            Self::Create(_, settings) | Self::Alter(_, settings)
-                if settings.iter().any(|it| it.is_seal()) =>
-            {
-                FormatLevel::SEALS
-            }
-            Self::Create(..)
-            | Self::Alter(..)
-            | Self::Drop(_)
-            | Self::Hold(_)
-            | Self::Release(_) => FormatLevel::VALUES,
-            Self::Retire(_) | Self::Undrop { .. } | Self::Purge(_) => FormatLevel::UNDROP,
-            Self::Schema(change) => change.level(),
-            Self::Access { change, .. } => change.level(),
-        }
-    }
-
     /// Refuses to remove a keyspace of the system, or to let its keys expire. This is no rule of apply: old logs may
     /// hold such a change.
     #[doc(hidden)]
@@ -466,17 +446,6 @@ impl Catalog {
     #[doc(hidden)]
     pub fn knows(&self, id: KeyspaceId) -> bool {
         id.0 & !EVENTUAL <= self.last_id
-    }
-
-    /// The level from which on a log may hold it.
-    pub(crate) fn level(&self) -> FormatLevel {
-        if self.keyspaces.iter().any(Keyspace::is_sealed) {
-            FormatLevel::SEALS
-        } else if self.keyspaces.iter().any(|it| it.retired().is_some()) {
-            FormatLevel::UNDROP
-        } else {
-            FormatLevel::VALUES
-        }
     }
 
     /// The catalog as clients know it.

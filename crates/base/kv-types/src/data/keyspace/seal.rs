@@ -89,11 +89,6 @@ impl Catalog {
         Ok(())
     }
 
-    /// Removes the seals, which clients of earlier releases cannot decode.
-    pub(crate) fn hide_seals(&mut self) {
-        self.keyspaces.iter_mut().for_each(|keyspace| keyspace.set([Setting::Sealed(None)].into()));
-    }
-
     fn find(&self, name: &str) -> Option<&Keyspace> {
         self.keyspaces.iter().find(|keyspace| keyspace.name == name)
     }

@@ -24,7 +24,6 @@ use serde::{Deserialize, Serialize};
 
 use crate::codec;
 use crate::index::{Column, Scalar, Source};
-use crate::level::FormatLevel;
 use crate::op::Value;
 use crate::values::{Head, ValueError};
 
@@ -98,24 +97,6 @@ impl Found {
 }
 
 impl Program {
-    /// The level of the first release that can run this program.
-    pub(crate) fn level(&self) -> FormatLevel {
-        let level_of = |input: &Input| match input {
-            Input::Key | Input::Value | Input::Type | Input::Size | Input::Expiry => {
-                FormatLevel::INDEXES
-            }
-            Input::Column(column) => column.kind.level(),
-            Input::Unreadable(_) => FormatLevel::JSON_V2,
-        };
-        let grouped = self.grouping.iter().flat_map(|grouping| {
-            grouping.keys.iter().chain(grouping.aggregates.iter().map(|fold| &fold.operand))
-        });
-        let mut steps = self.filter.iter().chain(grouped).flatten();
-        let has_glob: bool = steps.any(|step| matches!(step, Step::Apply(Function::Glob, _)));
-        let least = if has_glob { FormatLevel::JSON_V2 } else { FormatLevel::INDEXES };
-        self.inputs.iter().map(level_of).fold(least, Ord::max)
-    }
-
     /// The names of the fields that the inputs need, in their order.
     pub fn fields(&self) -> Vec<Bytes> {
         let name = |input: &Input| {

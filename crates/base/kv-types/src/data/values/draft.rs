@@ -16,7 +16,6 @@ use super::rows::node_of;
 use super::slot::{Parked, Slot};
 use super::time::Moment;
 use crate::id::{KeyspaceId, Timestamp};
-use crate::level::FormatLevel;
 use crate::op::Key;
 
 /// The stored rows of a key as far as they are known, and its value behind the updates so far.
@@ -28,7 +27,6 @@ pub struct Draft {
     rows: BTreeMap<u64, Bytes>,
     /// None before the first update on this draft.
     updated: Option<Parked>,
-    level: FormatLevel,
 }
 
 /// The reason for which a draft cannot try operations.
@@ -43,20 +41,7 @@ pub enum Lack {
 impl Draft {
     /// The draft of a key whose row has this version and content.
     pub fn new(keyspace: KeyspaceId, (version, head): (Timestamp, Option<Datum>)) -> Self {
-        Self {
-            keyspace,
-            version,
-            head,
-            rows: BTreeMap::new(),
-            updated: None,
-            level: FormatLevel::FIRST,
-        }
-    }
-
-    /// The same draft for a shard that has reached `level`.
-    #[must_use]
-    pub fn at_level(self, level: FormatLevel) -> Self {
-        Self { level, ..self }
+        Self { keyspace, version, head, rows: BTreeMap::new(), updated: None }
     }
 
     /// The version of the head. Rows of another version may not fit it.
@@ -103,12 +88,10 @@ impl Draft {
         // Reads work on a copy too. The nodes that they open would otherwise spare later updates work that apply has.
         let slot: Result<Slot<'_>, ValueError> = match self.updated.clone() {
             Some(parked) => parked.resume(self.keyspace, fetch, now),
-            None => {
-                Slot::behind(earlier, (self.keyspace, self.head.clone()), fetch, now, self.level)
-            }
+            None => Slot::behind(earlier, (self.keyspace, self.head.clone()), fetch, now),
         };
         let tried = slot.map(|mut slot| {
-            (slot.version, slot.level) = (self.version, self.level);
+            slot.version = self.version;
             let (trial, until) = (slot.try_out(ops, Some(now)), slot.until());
             let is_kept: bool = trial.done.result.is_ok() && ops.iter().any(Op::is_update);
             if is_kept && !(planted!(DraftForgetsUpdate) && earlier.steps.len() == 1) {

@@ -16,7 +16,6 @@ use super::output::{ErrorKind, Number, ValueError};
 use super::stream_op::StreamOp;
 use super::time::{Expiry, Moment};
 use crate::codec;
-use crate::level::FormatLevel;
 
 /// The most elements in an operation, and in its result.
 pub const ELEMENTS_MAX: usize = 100_000;
@@ -73,20 +72,18 @@ pub enum KeyOp {
     /// (`None`).
     Claim,
     /// Marks the key as attached to a lease by this commit, and tells whether it exists (`Int`). This counts as a
-    /// change. Since level 4.
+    /// change.
     Attach {
         /// True if the mark lasts wherever a TTL does, and through changes of the TTL. Such a value gets no default
         /// TTL. Otherwise the next write removes the mark.
         is_sticky: bool,
     },
-    /// [`KeyOp::Describe`]. From level 4 on two more numbers follow: the timestamp of the key's attachment, or 0; and 1
-    /// if that is sticky. A draft cannot tell. Nodes before 0.5.0 are sent [`KeyOp::Describe`] instead.
+    /// [`KeyOp::Describe`] with two more numbers: the timestamp of the key's attachment, or 0; and 1 if that is sticky.
+    /// A draft cannot tell.
     DescribeAttachment,
-    /// The default TTL of the keyspace in milliseconds, if it has one and the shard accepts
-    /// [`KeyOp::ApplyDefaultTtl`] (`Int`; otherwise another variant). A draft cannot tell. Nodes before 0.5.0 are sent
-    /// [`KeyOp::Kind`] instead.
+    /// The default TTL of the keyspace in milliseconds (`Int`, or `None` if it has none). A draft cannot tell.
     DefaultTtl,
-    /// Sets a TTL of so many milliseconds if the value would get the default at its commit (`None`). Since level 4.
+    /// Sets a TTL of so many milliseconds if the value would get the default at its commit (`None`).
     ApplyDefaultTtl(u64),
 }
 
@@ -364,11 +361,6 @@ enum Effect {
 }
 
 impl Script {
-    /// The lowest level whose logs may hold the script.
-    pub fn level(&self) -> FormatLevel {
-        self.steps.iter().map(|(_, op)| op.level()).fold(FormatLevel::VALUES, FormatLevel::max)
-    }
-
     /// Returns whether it adds nothing to a stream but the state of consumer groups.
     pub(crate) fn only_tracks_consumers(&self) -> bool {
         planted!(StreamEntriesExempt, return true);
@@ -442,41 +434,6 @@ impl Op {
             | Self::Sorted(Z::Add(..) | Z::Increment(..))
             | Self::Hash(H::Set(..) | H::Add(..) | H::AddFloat(..))
             | Self::Hash(H::Expire(..) | H::Persist(_)) => Effect::Writes,
-        }
-    }
-
-    /// The lowest level that knows the operation. There is no wildcard, so a new one must choose.
-    pub fn level(&self) -> FormatLevel {
-        match self {
-            Self::Key(KeyOp::Attach { .. } | KeyOp::DescribeAttachment) => FormatLevel::ATTACHMENTS,
-            Self::Key(KeyOp::DefaultTtl | KeyOp::ApplyDefaultTtl(_)) => {
-                FormatLevel::EARLY_DEFAULT_TTL
-            }
-            Self::Key(
-                KeyOp::Kind
-                | KeyOp::Delete
-                | KeyOp::Expire(..)
-                | KeyOp::Persist
-                | KeyOp::Ttl
-                | KeyOp::ExpiresAt
-                | KeyOp::Describe
-                | KeyOp::Claim,
-            )
-            | Self::String(_)
-            | Self::List(_)
-            | Self::Set(_)
-            | Self::Sorted(_)
-            | Self::Hash(_)
-            | Self::Stream(_) => FormatLevel::VALUES,
-        }
-    }
-
-    /// Replaces a read of level 4 with one that says the same in a cluster which cannot have reached that level.
-    pub(crate) fn downgrade(&mut self) {
-        if *self == Self::Key(KeyOp::DescribeAttachment) {
-            *self = Self::Key(KeyOp::Describe);
-        } else if *self == Self::Key(KeyOp::DefaultTtl) {
-            *self = Self::Key(KeyOp::Kind);
         }
     }
 

@@ -20,7 +20,6 @@ use super::time::{Expiry, Moment, earlier};
 use super::tree::Tree;
 use crate::feed::Operation;
 use crate::id::{KeyspaceId, Timestamp};
-use crate::level::FormatLevel;
 use crate::op::{Key, Value};
 
 /// A key with its value in memory, as far as it was needed.
@@ -48,9 +47,8 @@ pub(crate) struct Slot<'a> {
     stored_size: Option<u64>,
     /// The timestamp of the stored row; known only where operations are tried, and are not stored.
     pub(crate) version: Timestamp,
-    /// The level of the shard, or a lower one if that is unknown. A higher level never makes an operation cost more
-    /// work, so apply accepts whatever a trial has.
-    pub(crate) level: FormatLevel,
+    /// False only while an entry of an old level is applied.
+    pub(crate) chunks_strings: bool,
     watch: Watch,
     draws: Draws,
     /// The changes so far, if a feed wants them.
@@ -153,7 +151,7 @@ impl<'a> Slot<'a> {
             default_ttl_ms: None,
             stored_size: None,
             version: Timestamp(0),
-            level: FormatLevel::FIRST,
+            chunks_strings: true,
             watch: Watch::default(),
             draws: Draws::new(moment.at),
             journal: None,
@@ -194,11 +192,9 @@ impl<'a> Slot<'a> {
         stored: (KeyspaceId, Option<Datum>),
         fetch: Fetch<'a>,
         now: Moment,
-        level: FormatLevel,
     ) -> Result<Self, ValueError> {
         let first: Option<Moment> = earlier.steps.first().map(|(first, _)| *first);
         let mut slot: Self = Self::open(stored, fetch, first.unwrap_or(now), WORK_MAX)?;
-        slot.level = level;
         if first.is_none() {
             return Ok(slot);
         }
@@ -364,7 +360,7 @@ impl<'a> Slot<'a> {
                     self.size().unwrap_or(0),
                     has_expiries.into(),
                 ];
-                if *op == KeyOp::DescribeAttachment && self.level >= FormatLevel::ATTACHMENTS {
+                if *op == KeyOp::DescribeAttachment {
                     facts.push(self.attachment.map_or(0, |mark| mark.at.0));
                     facts.push(self.attachment.is_some_and(|mark| mark.is_sticky).into());
                 }
@@ -379,10 +375,7 @@ impl<'a> Slot<'a> {
                 }
                 self.exists().into()
             }
-            KeyOp::DefaultTtl => {
-                let is_usable = self.level >= FormatLevel::EARLY_DEFAULT_TTL;
-                self.default_ttl_ms.filter(|_| is_usable).map_or(Output::None, Output::from)
-            }
+            KeyOp::DefaultTtl => self.default_ttl_ms.map_or(Output::None, Output::from),
             KeyOp::ApplyDefaultTtl(ms) => {
                 if self.is_fresh {
                     self.end_at(Some(self.moment.resolve(Expiry::After(*ms))?));
@@ -424,7 +417,7 @@ impl<'a> Slot<'a> {
         match (op, edit) {
             (_, Edit::Write(start, part)) => {
                 // At once, or each further update of the transaction would copy the whole string.
-                if self.level >= FormatLevel::CHUNKS {
+                if self.chunks_strings {
                     self.string.split(&mut self.rows)?;
                 }
                 self.string.write(&mut self.rows, start, &part)?;
@@ -594,7 +587,7 @@ impl<'a> Slot<'a> {
     pub(crate) fn save(mut self, last_generation: &mut u64) -> Result<Saved, ValueError> {
         self.rows.work_left = u64::MAX;
         // The string has only now outgrown one row, or only its TTL has changed.
-        if self.is_stored_value && self.level >= FormatLevel::CHUNKS {
+        if self.is_stored_value && self.chunks_strings {
             self.string.split(&mut self.rows)?;
         }
         let (first_field, last_field) = match self.kind == Some(Kind::Hash) {

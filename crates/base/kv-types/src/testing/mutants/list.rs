@@ -215,14 +215,12 @@ declare_mutants! {
     /// A replica is read at a safe time before it has applied the entries that belong to it.
     ReplicaServesBeforeApplied = "replica-serves-before-applied",
 
-    // Releases that mix.
-    /// A leader writes an entry of a level that its shard has not reached.
-    EntryBeforeLevel = "entry-before-level",
-    /// A replica that restarts uses the newest rule of the state hash, though no entry of its log has
-    /// raised the shard.
-    HashRuleAtRestart = "hash-rule-at-restart",
-    /// A node sends a message to a node of a release that cannot read it.
-    NewerMessageSent = "newer-message-sent",
+    /// A leader opens its term with a no-op, so that a new group stays at format version 0.
+    TermKeepsOldLevel = "term-keeps-old-level",
+    /// A new cluster starts at the oldest format version, although all its founders know the newest.
+    NewClusterStartsOld = "new-cluster-starts-old",
+    /// A leader opens its term with the newest format version that it knows, which other members may not.
+    TermRaisesTooFar = "term-raises-too-far",
 
     // Typed values and expiry.
     /// An update whose result is too large for the session table runs again when it is repeated.

@@ -233,8 +233,7 @@ impl<'a, S: Handle> Job<'a, S> {
         }
         let recorded = Replay::open(cluster, self.header().cluster, request.selection()).await?;
         // A record allows a later run to clear the keyspaces, so they must never hold keys of clients.
-        let is_exclusive =
-            request.existing != Existing::Overwrite && seal::is_supported(&cluster.store).await?;
+        let is_exclusive = request.existing != Existing::Overwrite;
         // It is not worth a keyspace that neither the source nor the target had, and that could never be dropped.
         let has_home = self.plan.spaces.values().any(|space| space.name == lease::KEYSPACE)
             || catalog::keyspaces(&cluster.store).await?.catalog.named(lease::KEYSPACE).is_ok();

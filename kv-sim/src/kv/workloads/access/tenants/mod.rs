@@ -45,10 +45,6 @@ impl Workload for Tenants {
         crashing("tenants", 1)
     }
 
-    fn is_typed(&self) -> bool {
-        true
-    }
-
     fn has_users(&self) -> bool {
         true
     }
@@ -249,14 +245,9 @@ impl Tenant {
                 continue;
             };
             let (shard, epoch, txn) = (ShardId(1), Epoch(1), TxnId { session, number: 1 });
-            let beat = ClientRequest::Txn {
-                shard,
-                epoch,
-                txn,
-                age: Age(0),
-                grant: None,
-                step: TxnRequest::Beat,
-            };
+            let beat =
+                kv_core::wire::TxnStep::new(shard, epoch, txn, Age(0), None, TxnRequest::Beat)
+                    .into();
             let is_refused: bool = match ask(login, beat).await {
                 Some(ClientReply::Refused(Refusal::SessionExpired)) => true,
                 Some(ClientReply::Txn(_) | ClientReply::Refused(Refusal::NotLeader { .. })) => {

@@ -79,10 +79,6 @@ impl Workload for Commands {
         WorkloadKind { uses: &[], ..WorkloadKind::new("redis-commands", 1) }
     }
 
-    fn is_typed(&self) -> bool {
-        true
-    }
-
     fn client(&self, scenario: &Scenario, boot: Boot) -> Box<dyn Caller> {
         spawn(scenario, &boot, |_, share| {
             Connections::new(Mixer { share, digest: None }, boot.seed)

@@ -15,14 +15,13 @@ use kv_core::cluster::{ClusterRecord, Member, MemberState};
 use kv_core::id::{Address, ClusterId, Incarnation, NodeId, SessionId, Timestamp};
 use kv_core::machine::{self, Answer, Newest, Query, ReadView, Run, StoredPage};
 use kv_core::op::{Key, KeyRange, Page, PageLimit};
+use kv_core::read::Fetched;
 use kv_core::txn::Grant;
 use kv_core::values::{
     End, Expiry, HashOp, KeyOp, Kind, Lifetime, ListOp, Moment, Only, Op, Output, Script, SetOp,
     SortedOp, Span, StreamOp, StringOp, Trial, When,
 };
-use kv_core::wire::{
-    ClientReply, ClientRequest, MapView, Refusal, ReplyFrame, TxnReply, TxnRequest,
-};
+use kv_core::wire::{ClientReply, ClientRequest, MapView, ReplyFrame, TxnReply, TxnRequest};
 use kv_core::{codec, ring};
 use kv_gate::{ClientId, Config, Gate, Reply};
 
@@ -153,11 +152,6 @@ impl Reference {
     fn answer(&mut self, request: ClientRequest) -> ClientReply {
         let (now, grant) = (Timestamp::at_millis(NOW_MS), Grant(1));
         let page = Page { rows: Vec::new(), next: None };
-        // The reference answers like a node of 0.4.0, which knows fewer forms of a request.
-        let request = match request.for_version(11) {
-            Ok(request) => request,
-            Err(refusal) => return ClientReply::Refused(refusal),
-        };
         match request {
             ClientRequest::Map => ClientReply::Map(map()),
             ClientRequest::OpenSession { nonce } => {
@@ -169,11 +163,13 @@ impl Reference {
             ClientRequest::Run { key, op, .. } => {
                 ClientReply::Done(self.try_out(&key, &Script::default(), vec![*op]).done.into())
             }
-            // So no draft has a part in the reference.
-            ClientRequest::Txn { step: TxnRequest::Fetch(_), .. } => {
-                ClientReply::Refused(Refusal::InvalidStep { reason: "unknown".into() })
-            }
-            ClientRequest::Txn { step, .. } => ClientReply::Txn(match step {
+            ClientRequest::TxnWith(with) => ClientReply::Txn(match with.step {
+                // As for a value that is too large, so no draft has a part in the reference.
+                TxnRequest::Fetch(_) => TxnReply::Fetched {
+                    grant,
+                    fetched: Fetched { heads: Vec::new(), rows: None }.into(),
+                },
+                TxnRequest::Confirm => TxnReply::Alive,
                 TxnRequest::Run(run) => {
                     TxnReply::Tried { grant, trial: self.try_out(&run.key, &run.earlier, run.ops) }
                 }

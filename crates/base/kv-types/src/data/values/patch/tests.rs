@@ -5,7 +5,6 @@ use alloc::format;
 use super::super::set::Draws;
 use super::super::{Keep, NewId, Number};
 use super::*;
-use crate::level::FormatLevel;
 
 /// One key with all versions of its rows.
 #[derive(Clone, Default)]
@@ -29,7 +28,6 @@ impl Stored {
         let fetch = &mut |key: &Key| self.row(key, self.now).map(|(_, content)| content);
         let head = (KeyspaceId::DEFAULT, self.head.clone());
         let mut slot = Slot::open(head, fetch, self.now.into(), u64::MAX).unwrap();
-        slot.level = FormatLevel::NEWEST;
         let output = ops.iter().fold(Output::None, |_, op| slot.run(op).unwrap());
         let saved = slot.save(&mut generation).unwrap();
         (self.head, self.last_generation) = (saved.head, generation);
