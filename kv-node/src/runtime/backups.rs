@@ -32,9 +32,10 @@ pub(crate) struct BackupArgs {
     /// Also save all changes every five seconds, for point-in-time restore and standby clusters.
     #[arg(long, requires = "backup_to")]
     backup_continuous: bool,
-    /// Save only the changed elements of large values in change files. Recommended, unless a standby or a restore
-    /// still uses kv 0.4.0, which cannot read them.
-    #[arg(long, requires = "backup_continuous")]
+    /// Save only the changed elements of large values in change files. With false, they are saved whole.
+    #[arg(long, value_name = "BOOL", default_value_t = true, action = clap::ArgAction::Set)]
+    #[arg(num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    #[arg(value_parser = clap::builder::BoolishValueParser::new())]
     backup_patches: bool,
 }
 

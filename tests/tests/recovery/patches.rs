@@ -24,12 +24,7 @@ return 'OK'";
 #[ignore = "slow"]
 fn change_files_hold_only_the_changed_elements_of_large_values() {
     let backups = tempfile::tempdir().unwrap();
-    let options = [
-        "--backup-continuous",
-        "--backup-patches",
-        "--backup-to",
-        backups.path().to_str().unwrap(),
-    ];
+    let options = ["--backup-continuous", "--backup-to", backups.path().to_str().unwrap()];
     let source =
         Cluster::builder(1).frontends().options(&options).options(&["--shards", "2"]).start();
     let standby = Cluster::builder(1).options(&["--shards", "4"]).start();

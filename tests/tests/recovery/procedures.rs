@@ -37,12 +37,7 @@ impl DerefMut for Site {
 impl Site {
     fn prepare(builder: Builder) -> Self {
         let backups = tempfile::tempdir().unwrap();
-        let options = [
-            "--backup-continuous",
-            "--backup-patches",
-            "--backup-to",
-            backups.path().to_str().unwrap(),
-        ];
+        let options = ["--backup-continuous", "--backup-to", backups.path().to_str().unwrap()];
         Self { cluster: builder.options(&options).prepare(), backups }
     }
 

@@ -102,9 +102,7 @@ fn log_in(cluster: &mut Cluster) {
 fn start_node(cluster: &mut Cluster, at: usize) {
     let mut command = cluster.command(at);
     command.args(["--memory", "512MiB", "--backup-every", "10m", "--backup-keep", "2"]);
-    command
-        .args(["--backup-continuous", "--backup-patches", "--backup-to"])
-        .arg(cluster.path("backups"));
+    command.args(["--backup-continuous", "--backup-to"]).arg(cluster.path("backups"));
     cluster.start_with(at, command);
 }
 

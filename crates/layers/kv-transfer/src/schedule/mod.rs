@@ -59,7 +59,7 @@ pub struct Schedule {
     pub clock: fn() -> SystemTime,
     /// The address of this node. It stops running the backups once it has left the cluster.
     pub member: Option<Address>,
-    /// True if change files hold only the changed elements of large values. Release 0.4.0 cannot read those.
+    /// True if change files hold only the changed elements of large values.
     pub writes_patches: bool,
     /// True if this node has started from a copy of its disk. Copies of different moments can have the [record] of a
     /// file without all commits in it.
@@ -81,7 +81,7 @@ impl Schedule {
             continuous,
             clock: || SystemTime::UNIX_EPOCH,
             member: None,
-            writes_patches: false,
+            writes_patches: true,
             is_rolled_back: false,
         }
     }
