@@ -11,7 +11,7 @@
 //!
 //! let by_total = Definition::json("by-total", "order/")
 //!     .column("$.state", ColumnType::Text)
-//!     .column("$.total", ColumnType::IntegerV2);
+//!     .column("$.total", ColumnType::Integer);
 //! client.create_index(&by_total, |_progress| {}).await?;
 //! client.put("order/1", r#"{"state": "open", "total": 250}"#).await?;
 //! # Ok(())

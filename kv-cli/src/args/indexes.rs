@@ -10,8 +10,8 @@ use kv_client::indexes::Column;
 pub(crate) enum IndexCommand {
     /// Create an index and wait until it is built.
     ///
-    /// The column types are text, integer, float, boolean, integer-v2 and float-v2. The last three
-    /// also read true and false as 1 and 0, and 7.0 as 7; they require format version 3.
+    /// The column types are text, integer, float and boolean. The last three read true and false as
+    /// 1 and 0, and 7.0 as 7.
     ///
     /// To resume an interrupted build, run the same command again.
     #[command(

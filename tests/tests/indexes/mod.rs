@@ -140,7 +140,7 @@ fn wrong_commands_say_what_to_do() {
     cluster.kv("hash set u/1 a x").succeeds();
     cluster.kv("hash set u/2 a x").succeeds();
     for (line, words) in [
-        (format!("{create} --field a"), "':text', ':integer', ':float', ':boolean'"),
+        (format!("{create} --field a"), "':text', ':integer', ':float' or ':boolean'"),
         (format!("{create} --path a.b:text"), "write it like $.a"),
         (format!("{create} --field a:text --path $.b:text"), "cannot be used with"),
         (format!("{create}{}", " --field a:text".repeat(5)), "1 to 4 columns"),

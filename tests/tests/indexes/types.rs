@@ -17,9 +17,9 @@ fn old_and_new_rules_stay_apart_through_rebuild_backup_and_restore() {
     };
     run(r#"put o/1 {"id":7.0,"paid":true}"#);
     run(r#"put o/2 {"id":8,"paid":false}"#);
-    run("index create old --prefix o/ --path $.id:integer");
+    run("index create old --prefix o/ --path $.id:integer-strict");
     assert_eq!(backup_version("old.kvb"), 2);
-    run("index create new --prefix o/ --path $.id:integer-v2 --unique");
+    run("index create new --prefix o/ --path $.id:integer --unique");
     run("index create paid --prefix o/ --path $.paid:boolean");
     run("index rebuild old");
     run("index rebuild new");

@@ -72,10 +72,12 @@ fn an_index_with_other_numeric_types_is_announced() {
     let cluster = start();
     sql(&cluster, "CREATE TABLE t (id INTEGER PRIMARY KEY, n INTEGER)").succeeds();
     cluster
-        .kv("index create old --prefix t/ --path $.n:integer")
+        .kv("index create old --prefix t/ --path $.n:integer-strict")
         .succeeds()
         .says("cannot use index 'old'");
-    sql(&cluster, "EXPLAIN SELECT * FROM t WHERE n = 1").succeeds().says("integer-v2, not integer");
+    sql(&cluster, "EXPLAIN SELECT * FROM t WHERE n = 1")
+        .succeeds()
+        .says("integer, not integer-strict");
 }
 
 #[test]

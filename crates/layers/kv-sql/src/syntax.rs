@@ -119,8 +119,6 @@ pub(crate) struct ColumnDefinition {
     pub(crate) place: Option<(Source, String)>,
     pub(crate) is_key: bool,
     pub(crate) is_required: bool,
-    /// True if release 0.3.0 would have rejected it.
-    pub(crate) has_new_syntax: bool,
 }
 
 /// A change of the tables or indexes.

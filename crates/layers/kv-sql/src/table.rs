@@ -1,7 +1,8 @@
 //! Tables: names and types for the values below a prefix, and the form in which they are stored.
 //!
-//! Clients of 0.3.0 skip a definition that they cannot parse. So a table is stored in their syntax whenever that can
-//! express it, and never otherwise, or they would read other values and ignore its constraints.
+//! A stored definition shows which [numeric types](ColumnType) its table has. Those of a *strict* table, which only
+//! releases before 0.6.0 have created, end with `ON JSON PREFIX '..'` or `ON HASH PREFIX '..'`, and have no constraint
+//! or `BOOLEAN`.
 
 use kv_types::index::{Column, ColumnType, Shape, Source, WORD_BYTES_MAX, json};
 use kv_types::program::{Expr, Function, Input, Step};
@@ -16,7 +17,7 @@ pub(crate) const KEYS: &str = "keys";
 pub(crate) const KEY: &str = "key";
 /// The most columns of a table, beside its key.
 const COLUMNS_MAX: usize = 256;
-/// Ends a definition in the old syntax whose added columns get the new rules. Both rules read text alike.
+/// Ends the definition of a table of hashes, so that it is not read as a strict one.
 const V2_COMMENT: &str = " /* v2 */";
 
 /// A SQL table: a view of the keys under a prefix.
@@ -29,8 +30,8 @@ pub struct Table {
     pub(crate) source: Option<Source>,
     /// The first is the built-in `key`.
     pub(crate) columns: Vec<TableColumn>,
-    /// True if its numeric columns read booleans and numbers such as `7.0`.
-    pub(crate) has_v2_rules: bool,
+    /// True if its numeric columns read neither booleans nor numbers such as `7.0`.
+    is_strict: bool,
 }
 
 /// A column of a table.
@@ -60,7 +61,7 @@ impl TableColumn {
 
     /// The name of its type in SQL, in lower case.
     pub(crate) fn type_name(&self) -> &'static str {
-        if self.kind == ColumnType::Boolean { self.kind } else { self.kind.base() }.name()
+        self.kind.lenient().name()
     }
 
     pub(crate) fn constraint(&self) -> Option<&'static str> {
@@ -86,7 +87,7 @@ impl Table {
     /// A table that has only the column `key`.
     pub(crate) fn new(name: String, prefix: String, source: Option<Source>) -> Self {
         let columns = vec![TableColumn::built_in(KEY, ColumnType::Text, Input::Key)];
-        Self { name, prefix, source, columns, has_v2_rules: false }
+        Self { name, prefix, source, columns, is_strict: false }
     }
 
     pub(crate) fn of_all_keys() -> Self {
@@ -106,12 +107,28 @@ impl Table {
     /// Fails if `text` is not a valid `CREATE TABLE` statement.
     pub fn parse(text: &str) -> Result<Self, Mistake> {
         match Statement::parse(text)?.command {
-            Command::Define { definition: Definition::CreateTable(mut table), .. } => {
-                table.has_v2_rules |= text.ends_with(V2_COMMENT);
-                Ok(table)
-            }
+            Command::Define { definition: Definition::CreateTable(table), .. } => Ok(table),
             _ => flaw(0, "expected CREATE TABLE").map_err(|flaw| flaw.within(text)),
         }
+    }
+
+    /// Parses a stored [definition](Self::definition).
+    pub(crate) fn parse_stored(text: &str) -> Result<Self, Mistake> {
+        let mut table: Self = Self::parse(text)?;
+        let is_plain =
+            |column: &TableColumn| !column.is_required && column.kind != ColumnType::Boolean;
+        let strict_end: String =
+            format!(" ON {} PREFIX {}", table.source_name(), quote(&table.prefix, "'"));
+        table.is_strict = text.ends_with(&strict_end) && table.columns[1..].iter().all(is_plain);
+        if table.is_strict {
+            for TableColumn { kind, input, .. } in &mut table.columns {
+                *kind = kind.strict();
+                if let Input::Column(stored) = input {
+                    stored.kind = *kind;
+                }
+            }
+        }
+        Ok(table)
     }
 
     /// Appends a column, which gets the rules of the table.
@@ -145,12 +162,12 @@ impl Table {
                     .to_owned()
             } else if is_key && !matches!(kind, ColumnType::Text | ColumnType::Integer) {
                 "a PRIMARY KEY must be TEXT or INTEGER".to_owned()
-            } else if kind == ColumnType::Boolean && !self.has_v2_rules {
-                "this table has the rules of release 0.3.0, which lack BOOLEAN; \
+            } else if kind == ColumnType::Boolean && self.is_strict {
+                "this table has the strict types of an earlier release, which lack BOOLEAN; \
              drop it, which keeps its keys, and create it with the new column"
                     .to_owned()
             } else {
-                let kind: ColumnType = if self.has_v2_rules { kind.v2() } else { kind };
+                let kind: ColumnType = if self.is_strict { kind.strict() } else { kind };
                 let input = Input::Column(Column { place, kind });
                 self.columns.push(TableColumn {
                     name,
@@ -270,13 +287,6 @@ impl Table {
         Some(steps)
     }
 
-    /// Returns whether the columns show that the table has the v2 rules.
-    fn has_v2_columns(&self) -> bool {
-        self.columns[1..]
-            .iter()
-            .any(|column| column.is_required || column.kind != column.kind.base())
-    }
-
     pub(crate) fn source_name(&self) -> &'static str {
         self.source.map_or("ALL", |source| if source == Source::Paths { "JSON" } else { "HASH" })
     }
@@ -303,11 +313,11 @@ impl Table {
     /// The statement that is stored. All names are quoted, so the keywords of later releases do not break it.
     pub(crate) fn definition(&self) -> String {
         let (name, prefix) = (quote(&self.name, "\""), quote(&self.prefix, "'"));
-        let (source, comment): (&str, &str) = match (self.is_json(), self.has_v2_columns()) {
-            (false, _) => (" ON HASH", ""),
-            // Leaving out the default is new syntax, and so selects the new rules.
-            (true, true) => ("", ""),
-            (true, false) => (" ON JSON", if self.has_v2_rules { V2_COMMENT } else { "" }),
+        let (source, comment): (&str, &str) = match (self.is_json(), self.is_strict) {
+            (true, false) => ("", ""),
+            (false, false) => (" ON HASH", V2_COMMENT),
+            (true, true) => (" ON JSON", ""),
+            (false, true) => (" ON HASH", ""),
         };
         format!("CREATE TABLE {name} ({}){source} PREFIX {prefix}{comment}", self.column_list("\""))
     }

@@ -176,27 +176,33 @@ fn stored_definition_is_the_same_table() {
 }
 
 #[test]
-fn definition_is_stored_in_the_old_syntax_exactly_if_that_expresses_it() {
-    for (written, stored, kind) in [
-        ("(a INT) ON JSON PREFIX 't/'", "INTEGER) ON JSON PREFIX 't/'", "integer"),
-        ("(a DECIMAL(9, 2)) ON HASH", "FLOAT) ON HASH PREFIX 't/'", "float"),
-        ("(a TIMESTAMP WITH TIME ZONE)", "TEXT) ON JSON PREFIX 't/' /* v2 */", "text"),
-        ("(a INT)", "INTEGER) PREFIX 't/'", "integer-v2"),
-        ("(a DOUBLE PRECISION) ON JSON PREFIX 't/'", "FLOAT) PREFIX 't/'", "float-v2"),
-        ("(a BOOL) ON HASH", "BOOLEAN) ON HASH PREFIX 't/'", "boolean"),
-        ("(a INT NOT NULL) ON HASH", "INTEGER NOT NULL) ON HASH PREFIX 't/'", "integer-v2"),
-        (
-            "(a CHAR(3) PATH '$.b', PRIMARY KEY (A))",
-            "TEXT PATH '$.b' PRIMARY KEY) PREFIX 't/'",
-            "text",
-        ),
+fn a_new_table_is_never_strict_and_a_stored_one_keeps_its_types() {
+    for written in [
+        "(a INT)",
+        "(a INT) ON JSON PREFIX 't/'",
+        "(a INT) ON HASH",
+        "(a INT NOT NULL) ON HASH",
+        "(a INT PATH '$.b', PRIMARY KEY (A))",
     ] {
-        let created: Table = table(&format!("CREATE TABLE T {written}"));
-        assert_eq!(created.definition(), format!("CREATE TABLE \"t\" (\"a\" {stored}"));
-        assert_eq!(created.columns[1].kind.name(), kind, "{written}");
-        assert_eq!(table(&created.definition()), created);
+        let created = table(&format!("CREATE TABLE T {written}"));
+        assert_eq!(created.columns[1].kind.name(), "integer", "{written}");
+        assert_eq!(Table::parse_stored(&created.definition()).unwrap(), created);
     }
-    // The new keywords remain valid as names.
+    // The forms that releases 0.3.0 to 0.5.0 have stored.
+    for (stored, kind) in [
+        ("INTEGER) ON JSON PREFIX 't/'", "integer-strict"),
+        ("FLOAT) ON HASH PREFIX 'it''s'", "float-strict"),
+        ("TEXT) ON JSON PREFIX 't/' /* v2 */", "text"),
+        ("INTEGER) PREFIX 't/'", "integer"),
+        ("INTEGER, \"b\" BOOLEAN) ON HASH PREFIX 't/'", "integer"),
+        ("INTEGER NOT NULL) ON HASH PREFIX 't/'", "integer"),
+        ("INTEGER PRIMARY KEY) ON HASH PREFIX 't/'", "integer"),
+    ] {
+        let read = Table::parse_stored(&format!("CREATE TABLE \"t\" (\"a\" {stored}")).unwrap();
+        assert_eq!(read.columns[1].stored().unwrap().kind.name(), kind, "{stored}");
+        assert_eq!(Table::parse_stored(&read.definition()).unwrap(), read);
+    }
+    // Keywords remain valid as names.
     let old =
         "CREATE TABLE t (primary INT, unique INT, glob INT, current_date INT) ON JSON PREFIX ''";
     assert_eq!(table(old).columns[1].name, "primary");

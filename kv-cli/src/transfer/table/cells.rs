@@ -67,7 +67,7 @@ fn is_grouped(groups: &[&str]) -> bool {
 
 /// The name of a type in SQL.
 pub(super) fn type_name(kind: ColumnType) -> String {
-    if kind == ColumnType::Boolean { kind } else { kind.base() }.name().to_uppercase()
+    kind.lenient().name().to_uppercase()
 }
 
 impl Cell {
@@ -90,7 +90,7 @@ impl Cell {
             return Some((*letter == b't').into());
         }
         let word: String = decimal.normalize(str::from_utf8(self.bytes()).ok()?)?.into_owned();
-        Some(kind.v2().read(word.into())).filter(|value| !value.is_null())
+        Some(kind.lenient().read(word.into())).filter(|value| !value.is_null())
     }
 }
 

@@ -337,5 +337,5 @@ impl Catalog {
 /// The table that a key of the system holds. Anything else that someone has put there must not stop the other tables.
 fn stored_table(row: &Row) -> Option<Table> {
     let Value::String(text) = &row.found.value;
-    Table::parse(str::from_utf8(text).ok()?).ok().filter(|table| table.name != KEYS)
+    Table::parse_stored(str::from_utf8(text).ok()?).ok().filter(|table| table.name != KEYS)
 }

@@ -12,7 +12,7 @@ use crate::table::{KEY, Table};
 /// The most bytes of the name of a table or column.
 const NAME_BYTES_MAX: usize = 64;
 
-/// The type names of release 0.3.0. `CAST` takes only these, because it would not convert to a date or decimal.
+/// The basic type names. `CAST` takes only these, because it would not convert to a date or decimal.
 pub(super) const BASIC_TYPES: [(&str, ColumnType); 8] = [
     ("TEXT", Text),
     ("VARCHAR", Text),
@@ -124,19 +124,10 @@ impl Parser<'_> {
         let columns: Vec<ColumnDefinition> = self.columns()?;
         let source: Option<Source> = self.eat("ON")?.then(|| self.source()).transpose()?;
         let prefix: Option<String> = self.eat("PREFIX")?.then(|| self.prefix()).transpose()?;
-        // A definition that was valid in 0.3.0 keeps its meaning. The new rules matter little for hashes, so they
-        // apply there only if clients of 0.3.0 could not use the table anyway.
-        let has_v2_rules: bool = columns
-            .iter()
-            .any(|column| column.is_key || column.is_required || column.kind == Boolean)
-            || source != Some(Source::Fields)
-                && (source.is_none()
-                    || prefix.is_none()
-                    || columns.iter().any(|column| column.has_new_syntax));
+
         let name: String = name.text.to_ascii_lowercase();
         let prefix: String = prefix.unwrap_or_else(|| format!("{name}/"));
-        let mut table =
-            Table { has_v2_rules, ..Table::new(name, prefix, source.or(Some(Source::Paths))) };
+        let mut table = Table::new(name, prefix, source.or(Some(Source::Paths)));
         if !columns.iter().any(|column| column.is_key) {
             columns.iter().try_for_each(reject_key_name)?;
         }
@@ -196,23 +187,15 @@ impl Parser<'_> {
                 quoted(&name.text)
             ));
         }
-        let has_new_syntax: bool = self.last_end != type_name.end()
-            || !BASIC_TYPES.iter().any(|(name, _)| type_name.is(name));
-        let mut column = ColumnDefinition {
-            name,
-            kind,
-            place: None,
-            is_key: false,
-            is_required: false,
-            has_new_syntax,
-        };
+
+        let mut column =
+            ColumnDefinition { name, kind, place: None, is_key: false, is_required: false };
         loop {
             if column.place.is_none()
                 && let Some(source) =
                     self.eat_any(&[("FIELD", Source::Fields), ("PATH", Source::Paths)])?
             {
                 column.place = Some((source, self.text("a string in single quotes")?));
-                continue;
             } else if self.eat_all("PRIMARY KEY")? {
                 column.is_key = true;
             } else if self.eat_all("NOT NULL")? {
@@ -220,7 +203,6 @@ impl Parser<'_> {
             } else if !self.eat("NULL")? {
                 return reject_constraint(&self.token).map(|()| column);
             }
-            column.has_new_syntax = true;
         }
     }
 

@@ -150,7 +150,7 @@ impl Index {
         let (source, root) = [(Source::Fields, ""), (Source::Paths, "$.")][self.table as usize];
         let column = |column: &usize| Column {
             place: format!("{root}{}", COLUMNS[*column]),
-            kind: if *column == N { ColumnType::IntegerV2 } else { ColumnType::Text },
+            kind: if *column == N { ColumnType::Integer } else { ColumnType::Text },
         };
         let prefix = Key { keyspace, bytes: self.table.prefix().into() };
         Shape { prefix, source, columns: self.columns.iter().map(column).collect() }

@@ -49,8 +49,8 @@ const TEXT_BYTES: usize = 1_024;
 const DEPTH_MAX: usize = 64;
 const INDEX: &str = "drawn";
 const KINDS: [ColumnType; 7] = {
-    use ColumnType::{Boolean, Float, FloatV2, Integer, IntegerV2, Text};
-    [Text, Text, Integer, Float, IntegerV2, FloatV2, Boolean]
+    use ColumnType::{Boolean, Float, Integer, StrictFloat, StrictInteger, Text};
+    [Text, Text, StrictInteger, StrictFloat, Integer, Float, Boolean]
 };
 
 type Result<T = ()> = std::result::Result<T, CallError>;
@@ -65,14 +65,14 @@ enum Cell {
 }
 
 impl Cell {
-    /// The value of a word under the rules of level 3.
-    fn of_v2(kind: ColumnType, word: &str) -> Option<Self> {
+    /// The value of a word for a type that is not strict.
+    fn of_lenient(kind: ColumnType, word: &str) -> Option<Self> {
         let truth: Option<f64> = word.parse::<bool>().ok().map(f64::from);
         let float: f64 = truth.or_else(|| word.parse().ok()).filter(|float| float.is_finite())?;
         let whole: Option<i64> =
             (float.fract() == 0.0 && float.abs() < 1e15).then_some(float as i64);
         match kind {
-            ColumnType::FloatV2 => Some(Self::Float(float)),
+            ColumnType::Float => Some(Self::Float(float)),
             ColumnType::Boolean => {
                 whole.filter(|number| (0..=1).contains(number)).map(Self::Integer)
             }
@@ -250,12 +250,12 @@ impl<'a> Table<'a> {
         let columns = self.places.iter().copied().zip(self.shape.columns.iter().map(|it| it.kind));
         if self.shape.source == Source::Fields {
             let cell = |(place, kind): (usize, ColumnType)| match kind {
-                ColumnType::Integer => all[place].parse().ok().map(Cell::Integer),
-                ColumnType::Float => {
+                ColumnType::StrictInteger => all[place].parse().ok().map(Cell::Integer),
+                ColumnType::StrictFloat => {
                     all[place].parse().ok().filter(|it: &f64| it.is_finite()).map(Cell::Float)
                 }
                 ColumnType::Text => Some(Cell::Text(all[place].clone())),
-                _ => Cell::of_v2(kind, &all[place]),
+                _ => Cell::of_lenient(kind, &all[place]),
             };
             let row = columns.map(|column| cell(column).unwrap_or(Cell::Null)).collect();
             let fields = PLACES.iter().zip(all).map(|(place, it)| (place.0.into(), it.into()));
@@ -271,10 +271,10 @@ impl<'a> Table<'a> {
         let cell = |(place, kind): (usize, ColumnType)| {
             let found = json.as_ref().filter(|_| depth <= DEPTH_MAX)?.pointer(PLACES[place].2)?;
             match kind {
-                ColumnType::Integer => found.as_i64().map(Cell::Integer),
-                ColumnType::Float => found.as_f64().map(Cell::Float),
+                ColumnType::StrictInteger => found.as_i64().map(Cell::Integer),
+                ColumnType::StrictFloat => found.as_f64().map(Cell::Float),
                 ColumnType::Text => found.as_str().map(|text| Cell::Text(text.into())),
-                _ => Cell::of_v2(kind, &found.to_string()),
+                _ => Cell::of_lenient(kind, &found.to_string()),
             }
         };
         let row = columns.map(|column| cell(column).unwrap_or(Cell::Null)).collect();
@@ -338,7 +338,7 @@ impl<'a> Table<'a> {
     async fn build_decoy(&self) -> Result {
         let mut shape: Shape = Shape::clone(&self.shape);
         for Column { kind, .. } in &mut shape.columns {
-            *kind = if *kind == kind.base() { kind.v2() } else { kind.base() };
+            *kind = if *kind == kind.base() { kind.strict() } else { kind.base() };
         }
         if shape != *self.shape {
             kv_index::create(self.store, ("decoy", shape.into(), false), |_| {}).await?;

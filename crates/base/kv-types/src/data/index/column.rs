@@ -16,31 +16,45 @@ use super::row::Scalar;
 use super::shape::invalid;
 use crate::values::ValueError;
 
-/// The type of an index or table column. For numbers, prefer the `V2` types unless you run clients older than 0.4.0.
+/// The type of an index or table column.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum ColumnType {
     /// Any hash field, or a JSON string. Sorted in byte order.
     Text,
-    /// A 64-bit decimal integer without a fraction or exponent.
-    Integer,
-    /// A finite number, rounded to a 64-bit float.
-    Float,
+    /// A 64-bit decimal integer without a fraction or exponent. Indexes and tables from before 0.6.0 can have this type.
+    StrictInteger,
+    /// A finite number, rounded to a 64-bit float. Indexes and tables from before 0.6.0 can have this type.
+    StrictFloat,
     /// A whole 64-bit number in any notation, such as `7.0`. `true` and `false` are 1 and 0.
-    IntegerV2,
-    /// Like [`Self::Float`], but `true` and `false` are 1 and 0.
-    FloatV2,
+    Integer,
+    /// A finite number, rounded to a 64-bit float. `true` and `false` are 1 and 0.
+    Float,
     /// `true` or 1, and `false` or 0, read as integers.
     Boolean,
 }
 
+#[expect(non_upper_case_globals, reason = "applications use these names like variants")]
 impl ColumnType {
-    const ALL: [Self; 6] =
-        [Self::Text, Self::Integer, Self::Float, Self::IntegerV2, Self::FloatV2, Self::Boolean];
+    /// The same as [`Self::Integer`].
+    pub const IntegerV2: Self = Self::Integer;
+    /// The same as [`Self::Float`].
+    pub const FloatV2: Self = Self::Float;
+}
+
+impl ColumnType {
+    const ALL: [Self; 6] = [
+        Self::Text,
+        Self::StrictInteger,
+        Self::StrictFloat,
+        Self::Integer,
+        Self::Float,
+        Self::Boolean,
+    ];
 
     /// Returns whether the type reads `true` and `false` as 1 and 0.
     pub fn reads_booleans(self) -> bool {
-        matches!(self, Self::IntegerV2 | Self::FloatV2 | Self::Boolean)
+        matches!(self, Self::Integer | Self::Float | Self::Boolean)
     }
 
     /// Parses the contents of a hash field. Returns NULL if they do not fit this type.
@@ -52,13 +66,13 @@ impl ColumnType {
         };
         match self {
             Self::Text => Some(Scalar::Text(text)),
-            Self::Integer => word.and_then(|word| word.parse().ok()).map(Scalar::Integer),
-            Self::IntegerV2 => word.and_then(whole_number).map(Scalar::Integer),
+            Self::StrictInteger => word.and_then(|word| word.parse().ok()).map(Scalar::Integer),
+            Self::Integer => word.and_then(whole_number).map(Scalar::Integer),
             Self::Boolean => word
                 .and_then(whole_number)
                 .filter(|number| matches!(number, 0 | 1))
                 .map(Scalar::Integer),
-            Self::Float | Self::FloatV2 => {
+            Self::StrictFloat | Self::Float => {
                 let number: Option<f64> = word.and_then(|word| word.parse().ok());
                 number.filter(|number| number.is_finite()).map(Scalar::Float)
             }
@@ -66,14 +80,14 @@ impl ColumnType {
         .unwrap_or(Scalar::Null)
     }
 
-    /// Returns the type's name as written in definitions, such as `integer-v2`.
+    /// Returns the type's name as written in definitions, such as `integer`.
     pub fn name(self) -> &'static str {
         match self {
             Self::Text => "text",
             Self::Integer => "integer",
             Self::Float => "float",
-            Self::IntegerV2 => "integer-v2",
-            Self::FloatV2 => "float-v2",
+            Self::StrictInteger => "integer-strict",
+            Self::StrictFloat => "float-strict",
             Self::Boolean => "boolean",
         }
     }
@@ -83,18 +97,24 @@ impl ColumnType {
     pub fn base(self) -> Self {
         match self {
             Self::Text => Self::Text,
-            Self::Integer | Self::IntegerV2 | Self::Boolean => Self::Integer,
-            Self::Float | Self::FloatV2 => Self::Float,
+            Self::Integer | Self::StrictInteger | Self::Boolean => Self::Integer,
+            Self::Float | Self::StrictFloat => Self::Float,
         }
     }
 
-    /// Returns the corresponding type under the rules of format version 3.
+    /// Returns the corresponding type that is not strict.
     #[must_use]
-    pub fn v2(self) -> Self {
+    pub fn lenient(self) -> Self {
+        if self == Self::Boolean { self } else { self.base() }
+    }
+
+    /// Returns the corresponding strict type, if there is one.
+    #[must_use]
+    pub fn strict(self) -> Self {
         match self {
-            Self::Integer => Self::IntegerV2,
-            Self::Float => Self::FloatV2,
-            Self::Text | Self::IntegerV2 | Self::FloatV2 | Self::Boolean => self,
+            Self::Integer => Self::StrictInteger,
+            Self::Float => Self::StrictFloat,
+            Self::Text | Self::StrictInteger | Self::StrictFloat | Self::Boolean => self,
         }
     }
 }
@@ -180,9 +200,13 @@ impl FromStr for Column {
 
     fn from_str(text: &str) -> Result<Self, ValueError> {
         let (place, name) = text.rsplit_once(':').unwrap_or((text, ""));
-        let kind: Option<ColumnType> = ColumnType::ALL.into_iter().find(|kind| kind.name() == name);
-        let wrong = "a column ends with its type, which is ':text', ':integer', ':float', ':boolean', \
-                     ':integer-v2' or ':float-v2'";
+        let kind: Option<ColumnType> = match name {
+            "integer-v2" => Some(ColumnType::Integer),
+            "float-v2" => Some(ColumnType::Float),
+            _ => ColumnType::ALL.into_iter().find(|kind| kind.name() == name),
+        };
+        let wrong =
+            "a column ends with its type, which is ':text', ':integer', ':float' or ':boolean'";
         Ok(Self { place: place.into(), kind: kind.ok_or_else(|| invalid(wrong))? })
     }
 }

@@ -44,7 +44,8 @@ fn documents_have_these_values_for_ever() {
         ("$.a:text", r#"{"a":"\ud83d"}"#.into(), null()),
         ("$.a:text", r#"{"a":1}"#.into(), null()),
         ("$.a:integer", r#"{"a":"1"}"#.into(), null()),
-        ("$.a:integer", r#"{"a":1.0}"#.into(), null()),
+        ("$.a:integer", r#"{"a":1.0}"#.into(), 1.into()),
+        ("$.a:integer-strict", r#"{"a":1.0}"#.into(), null()),
         ("$.a:integer", r#"{"a":9223372036854775807}"#.into(), i64::MAX.into()),
         ("$.a:integer", r#"{"a":9223372036854775808}"#.into(), null()),
         ("$.a:float", r#"{"a":-25E-1}"#.into(), (-2.5).into()),
@@ -79,8 +80,8 @@ fn documents_have_these_values_for_ever() {
 }
 
 #[test]
-fn v2_types_read_booleans_and_whole_numbers_and_the_old_types_do_not() {
-    // The text, and its value as integer, integer-v2 and boolean.
+fn only_strict_types_reject_booleans_and_whole_numbers_with_a_fraction() {
+    // The text, and its value as integer-strict, integer and boolean.
     let table: [(&str, [Option<i64>; 3]); 18] = [
         ("true", [None, Some(1), Some(1)]),
         ("false", [None, Some(0), Some(0)]),
@@ -107,14 +108,14 @@ fn v2_types_read_booleans_and_whole_numbers_and_the_old_types_do_not() {
         assert_eq!(kind.read(text.into()), value, "field {text} as {kind:?}");
     };
     for (text, values) in table {
-        let kinds = [ColumnType::Integer, ColumnType::IntegerV2, ColumnType::Boolean];
+        let kinds = [ColumnType::StrictInteger, ColumnType::Integer, ColumnType::Boolean];
         for (kind, value) in kinds.into_iter().zip(values) {
             check(kind, text, value.map_or(Scalar::Null, Scalar::Integer));
         }
     }
-    check(ColumnType::Float, "true", Scalar::Null);
-    check(ColumnType::FloatV2, "true", 1.0.into());
-    check(ColumnType::FloatV2, "40.5", 40.5.into());
+    check(ColumnType::StrictFloat, "true", Scalar::Null);
+    check(ColumnType::Float, "true", 1.0.into());
+    check(ColumnType::Float, "40.5", 40.5.into());
 }
 
 #[test]
