@@ -47,7 +47,7 @@ pub(crate) fn attach(
     key: Vec<u8>,
     is_sticky: bool,
 ) -> Result<(), kv_client::ClientError> {
-    if is_sticky { txn.attach_sticky(lease, key) } else { txn.attach(lease, key) }
+    if is_sticky { txn.attach(lease, key) } else { txn.attach_until_written(lease, key) }
 }
 
 /// Warns that a leased key may expire before its lease does. The write has succeeded, so a failure is ignored.
@@ -62,7 +62,7 @@ fn warn_of_default_ttl(session: &Session) {
     {
         output::warn(
             session,
-            "the key has the keyspace's default TTL, and may expire before its lease; --sticky avoids that",
+            "the key has the keyspace's default TTL, and may expire before its lease; leave out --sticky=false to avoid that",
         );
     }
 }

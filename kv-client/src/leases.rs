@@ -47,7 +47,7 @@
 //! # use std::time::Duration;
 //! # async fn example(client: kv_client::Client) -> Result<(), kv_client::ClientError> {
 //! let lease = client.lease(Duration::from_secs(10)).await?;
-//! lease.put_sticky("worker/1", "10.0.0.1:80").await?;
+//! lease.put("worker/1", "10.0.0.1:80").await?;
 //! lease.lost().await; // The key exists for as long as you keep the lease.
 //! # Ok(())
 //! # }
@@ -114,7 +114,7 @@ impl Client {
     /// keyspace.
     ///
     /// # Errors
-    /// Fails if the cluster is unavailable, or below format version 2.
+    /// Fails if the cluster is unavailable.
     pub async fn leases(&self) -> Result<Leases, ClientError> {
         let open =
             || async { Leases::open(self.clone()).await.map(|it| (it.system, it.shard_count)) };
@@ -232,7 +232,8 @@ impl Lease {
 
     /// Writes a key that is deleted when the lease ends. Returns its version.
     ///
-    /// Any later write to the key detaches it from the lease; see [`Lease::put_sticky`] for a key that you update.
+    /// The key is *sticky*: it stays attached through updates, such as an increment or a new TTL, and gets no default
+    /// TTL. Only replacing or deleting the key detaches it.
     ///
     /// # Errors
     /// [`ErrorKind::NoLease`] if the lease has ended. Nothing was changed unless [`ClientError::is_outcome_unknown`].
@@ -241,20 +242,19 @@ impl Lease {
         key: impl Into<Bytes>,
         value: impl Into<Bytes>,
     ) -> Result<Timestamp, ClientError> {
-        self.leases.put(self.id, self.leases.store.qualified(key), value.into()).await
+        self.leases.put(self.id, self.leases.store.qualified(key), value.into(), true).await
     }
 
-    /// Like [`Lease::put`], but the key stays attached through updates, such as an increment or a new TTL.
-    /// Only replacing or deleting the key detaches it.
+    /// The same as [`Lease::put`].
     ///
     /// # Errors
-    /// Those of [`Lease::put`]. Also fails if the cluster is below format version 4.
+    /// Those of [`Lease::put`].
     pub async fn put_sticky(
         &self,
         key: impl Into<Bytes>,
         value: impl Into<Bytes>,
     ) -> Result<Timestamp, ClientError> {
-        self.leases.put_sticky(self.id, self.leases.store.qualified(key), value.into()).await
+        self.put(key, value).await
     }
 
     /// Acquires a lock, waiting for as long as it takes. Waiters get it in arrival order.
@@ -448,8 +448,8 @@ impl Transaction {
         self.end_unless_ok(result).await
     }
 
-    /// Attaches a key of any type to a lease until the key is next written. The transaction must also write the key.
-    /// See [`Transaction::attach_sticky`] for a key that you update.
+    /// Attaches a key of any type to a lease, as the transaction leaves it. The key is *sticky*: it stays attached
+    /// through updates and changes of its TTL, until it is replaced or deleted. A new value gets no default TTL.
     ///
     /// # Errors
     /// [`ErrorKind::NoLease`] if the lease has ended. Any error ends the transaction.
@@ -458,20 +458,19 @@ impl Transaction {
         lease: LeaseId,
         key: impl Into<Bytes>,
     ) -> Result<(), ClientError> {
-        self.attach_as(key.into(), Attached { lease, is_sticky: false, is_replaced: false }).await
+        self.attach_as(key.into(), Attached { lease, is_sticky: true, is_replaced: false }).await
     }
 
-    /// Attaches a key of any type to a lease, as the transaction leaves it. The key stays attached through updates and
-    /// changes of its TTL, until it is replaced or deleted. A new value gets no default TTL.
+    /// Like [`Transaction::attach`], but any later write detaches the key, and the keyspace's default TTL applies.
     ///
     /// # Errors
-    /// As [`Transaction::attach`]. The commit fails unless the cluster has format version 4.
-    pub async fn attach_sticky(
+    /// Those of [`Transaction::attach`].
+    pub async fn attach_until_written(
         &mut self,
         lease: LeaseId,
         key: impl Into<Bytes>,
     ) -> Result<(), ClientError> {
-        self.attach_as(key.into(), Attached { lease, is_sticky: true, is_replaced: false }).await
+        self.attach_as(key.into(), Attached { lease, is_sticky: false, is_replaced: false }).await
     }
 
     async fn attach_as(&mut self, key: Bytes, attached: Attached) -> Result<(), ClientError> {

@@ -530,12 +530,13 @@ pub(crate) struct PutArgs {
     pub(crate) file: Option<PathBuf>,
     #[command(flatten)]
     pub(crate) options: PutOptions,
-    /// Attach the key to a lease, so that it is deleted when the lease ends. Without --sticky, any later write of the
-    /// key detaches it.
+    /// Attach the key to a lease, so that it is deleted when the lease ends.
     #[arg(long, value_name = "ID", conflicts_with_all = ["ttl", "keep_ttl", "nx", "xx"])]
     pub(crate) lease: Option<kv_client::leases::LeaseId>,
     /// Keep the key attached through updates and TTL changes, until it is replaced or deleted. It gets no default TTL.
-    #[arg(long, requires = "lease")]
+    /// With --sticky=false, any later write detaches it.
+    #[arg(long, value_name = "BOOL", requires = "lease", default_value_t = true, action = clap::ArgAction::Set)]
+    #[arg(num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     pub(crate) sticky: bool,
 }
 

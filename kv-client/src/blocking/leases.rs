@@ -189,6 +189,6 @@ impl Transaction {
         to txn: "crate::Transaction";
         fn guard(self: &mut Self, name: impl Into<Bytes>, token: Timestamp) -> Result<(), ClientError>;
         fn attach(self: &mut Self, lease: LeaseId, key: impl Into<Bytes>) -> Result<(), ClientError>;
-        fn attach_sticky(self: &mut Self, lease: LeaseId, key: impl Into<Bytes>) -> Result<(), ClientError>;
+        fn attach_until_written(self: &mut Self, lease: LeaseId, key: impl Into<Bytes>) -> Result<(), ClientError>;
     }
 }

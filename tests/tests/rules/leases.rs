@@ -14,7 +14,7 @@ fn a_sticky_key_ends_with_its_lease_after_any_update() {
     let (lease, mut redis) = (grant(&cluster), cluster.redis(0));
     for key in ["expire", "persist", "add", "append", "keep", "svc/1", "replaced", "renamed"] {
         let value: &str = if key == "svc/1" { "{\"load\":1}" } else { "1" };
-        cluster.kv(&format!("put {key} {value} --lease {lease} --sticky")).succeeds();
+        cluster.kv(&format!("put {key} {value} --lease {lease}")).succeeds();
     }
     for command in [
         "EXPIRE expire 9000",
@@ -44,7 +44,7 @@ fn a_default_ttl_spares_a_sticky_key_and_is_announced_for_others() {
     let put = |words: &str| {
         cluster.kv(&format!("--keyspace short put {words} --lease {}", grant(&cluster))).succeeds()
     };
-    put("plain v").says("default TTL");
+    put("plain v --sticky=false").says("default TTL");
     assert_eq!(put("sticky v --sticky").stderr, "");
     cluster.kv("--keyspace short ttl sticky").succeeds().prints("forever\n");
 }
@@ -58,7 +58,9 @@ fn neither_an_unchanged_value_nor_an_expired_field_detaches_a_key() {
     txn.hash("same").remove(["missing"]).unwrap();
     ["a", "b"].into_iter().for_each(|field| _ = txn.hash("fields").set(field, "1").unwrap());
     txn.hash("fields").expire("a", Duration::from_millis(200)).unwrap();
-    ["same", "fields"].into_iter().for_each(|key| txn.attach(lease.parse().unwrap(), key).unwrap());
+    ["same", "fields"]
+        .into_iter()
+        .for_each(|key| txn.attach_until_written(lease.parse().unwrap(), key).unwrap());
     let version = txn.commit().unwrap();
     wait::until("the field is collected", || {
         let mut keys =

@@ -84,7 +84,7 @@ mod indexes {
         client.put("order/1", r#"{"state": "open", "total": 250}"#).await?;
         let by_total = Definition::json("by-total", "order/")
             .column("$.state", ColumnType::Text)
-            .column("$.total", ColumnType::IntegerV2);
+            .column("$.total", ColumnType::Integer);
         let index = client.create_index(&by_total, |_progress| {}).await?;
 
         let large = Lookup::equal("open").range(100..).reverse().limit(50);
@@ -156,7 +156,7 @@ mod feeds {
 
     async fn bill(client: &kv_client::Client) -> Result<(), kv_client::ClientError> {
         let lease = client.lease(Duration::from_secs(10)).await?;
-        lease.put_sticky("worker/1", "10.0.0.1:80").await?;
+        lease.put("worker/1", "10.0.0.1:80").await?;
         let lock = lease.lock("billing").await?;
 
         let mut txn = client.begin().await?;

@@ -116,7 +116,7 @@ fn number_in(value: &[u8]) -> u64 {
 }
 
 /// The TTL in the value of a lease.
-pub fn ttl_of(value: &[u8]) -> Duration {
+pub(crate) fn ttl_of(value: &[u8]) -> Duration {
     Duration::from_millis(number_in(value)).min(*LIFETIMES.end())
 }
 
@@ -127,7 +127,7 @@ pub fn time_left(version: Timestamp, ttl: Duration, now: Timestamp) -> Duration 
 
 /// The same without the time that cluster time has skipped or caught up. A step may be wrong, and the holder had no
 /// chance to renew during an outage.
-pub fn running_time_left(
+pub(crate) fn running_time_left(
     version: Timestamp,
     ttl: Duration,
     now: Timestamp,
@@ -147,7 +147,6 @@ impl<S: Store + 'static> Leases<S> {
         let find = async || {
             Ok::<_, S::Error>(catalog::keyspaces(&store).await?.catalog.named(lease::KEYSPACE)?.id)
         };
-        // This comes first, because its refusal by an old cluster must leave no keyspace behind.
         let view = schema(&store).await?;
         let system: KeyspaceId = match find().await {
             Err(error) if error.kind() == Some(ErrorKind::NoKeyspace) => {
@@ -322,28 +321,16 @@ impl<S: Store + 'static> Leases<S> {
         Ok(answer::description(&self.output(Call::Txn { txn, op }).await?))
     }
 
-    /// Writes a key that is deleted when the lease ends, unless it is written again first. Returns its version.
-    pub async fn put(&self, id: LeaseId, key: Key, value: Bytes) -> Result<Timestamp, S::Error> {
-        self.put_attached(id, &key, &value, false).await
-    }
-
-    /// Writes a key that is deleted when the lease ends, unless it is replaced first. Returns its version.
-    pub async fn put_sticky(
+    /// Writes a key that is deleted when the lease ends, and returns its version. A sticky key is detached only by
+    /// replacing or deleting it, and any other by every write.
+    pub async fn put(
         &self,
         id: LeaseId,
         key: Key,
         value: Bytes,
-    ) -> Result<Timestamp, S::Error> {
-        self.put_attached(id, &key, &value, true).await
-    }
-
-    async fn put_attached(
-        &self,
-        id: LeaseId,
-        key: &Key,
-        value: &Bytes,
         is_sticky: bool,
     ) -> Result<Timestamp, S::Error> {
+        let (key, value): (&Key, &Bytes) = (&key, &value);
         let attempt = |txn: TxnHandle| async move {
             self.attach(txn, id, key).await?;
             self.step(txn, TxnOp::Put { key: key.clone(), value: Value::String(value.clone()) })
@@ -358,13 +345,7 @@ impl<S: Store + 'static> Leases<S> {
 
     /// Revokes a lease and deletes its keys. Returns `false` if it had already ended.
     pub async fn revoke(&self, id: LeaseId) -> Result<bool, S::Error> {
-        Ok(self.revoke_with_version(id).await?.is_some())
-    }
-
-    /// Like [`Leases::revoke`], but returns the version at which the keys were deleted.
-    pub async fn revoke_with_version(&self, id: LeaseId) -> Result<Option<Timestamp>, S::Error> {
-        let (ending, version) = self.end(id, None).await?;
-        Ok(version.filter(|_| ending == Ending::Ended))
+        Ok(self.end(id, None).await? == Ending::Ended)
     }
 
     /// Ends a lease with its keys, unless it was renewed after the `expected` version.
@@ -372,7 +353,7 @@ impl<S: Store + 'static> Leases<S> {
         &self,
         id: LeaseId,
         expected: Option<Timestamp>,
-    ) -> Result<(Ending, Option<Timestamp>), S::Error> {
+    ) -> Result<Ending, S::Error> {
         let attempt = |txn: TxnHandle| async move {
             let found = self.read(txn, TxnOp::GetForUpdate { key: self.own(id.key()) }).await?;
             let Some(Found { version, value: Value::String(value) }) = found else {
@@ -396,7 +377,7 @@ impl<S: Store + 'static> Leases<S> {
             self.step(txn, TxnOp::Delete { key: self.own(id.rows()) }).await?;
             self.step(txn, TxnOp::Delete { key: self.own(id.key()) }).await.map(|_| Ending::Ended)
         };
-        self.transact(attempt).await
+        Ok(self.transact(attempt).await?.0)
     }
 
     /// Deletes a row of a lease, and its key if the lease still owns that once it is locked.

@@ -21,9 +21,7 @@ use std::time::Duration;
 
 pub use cursor::{Cursor, ScopedCursor};
 pub use kv_task::catalog::schema;
-pub use lease::{
-    LEASE_KEYS_MAX, LEASED_KEY_BYTES_MAX, LeaseInfo, Leases, running_time_left, time_left, ttl_of,
-};
+pub use lease::{LEASE_KEYS_MAX, LEASED_KEY_BYTES_MAX, LeaseInfo, Leases, time_left};
 pub use listing::{LeaseSummary, LockSummary};
 pub use lock::Place;
 pub use recent::Recent;

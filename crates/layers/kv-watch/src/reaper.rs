@@ -270,7 +270,7 @@ impl<S: Store + 'static> Leases<S> {
             return Ok(Attempt::RetryAfter(left.max(PAUSE)));
         }
         kv_types::mark!(LeaseExpiring);
-        self.end(id, Some(timer.version)).await.map(|(ending, _)| Attempt::Finished(ending))
+        self.end(id, Some(timer.version)).await.map(Attempt::Finished)
     }
 }
 

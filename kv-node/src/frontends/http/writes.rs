@@ -367,9 +367,9 @@ impl Plan {
         for op in ops {
             if let (Op::Put { key, .. }, Some(lease)) = (op, self.lease) {
                 if self.is_sticky {
-                    txn.attach_sticky(lease, key.0.clone()).await?;
-                } else {
                     txn.attach(lease, key.0.clone()).await?;
+                } else {
+                    txn.attach_until_written(lease, key.0.clone()).await?;
                 }
             }
             match op {
@@ -448,8 +448,9 @@ impl Write {
         answer: fn(Outcome) -> Response,
     ) -> Result<Response, Failure> {
         (plan.guard, plan.lease) = (self.guard()?, self.query.parsed("lease")?);
-        plan.is_sticky = self.query.parsed("sticky")?.unwrap_or(false);
-        if plan.is_sticky && plan.lease.is_none() {
+        let sticky: Option<bool> = self.query.parsed("sticky")?;
+        plan.is_sticky = sticky.unwrap_or(true);
+        if sticky == Some(true) && plan.lease.is_none() {
             return Err(Failure::invalid("sticky needs a lease"));
         }
         let (client, receipt) =

@@ -200,7 +200,7 @@ impl Client {
     async fn attach(&mut self, own: &mut Own) -> Result {
         let key = Key::new(format!("l/{}", self.share.value()));
         own.keys.push((key.clone(), false));
-        self.leases.put(own.id, key.clone(), "leased".into()).await?;
+        self.leases.put(own.id, key.clone(), "leased".into(), false).await?;
         tasks::note(&self.leases.store, Event::Written(key.clone()));
         own.keys.pop();
         if self.rng.chance(300_000) {

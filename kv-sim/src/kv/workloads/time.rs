@@ -375,7 +375,8 @@ impl Client {
         let lease =
             patiently(&self.store, || self.leases.grant(number, Duration::from_millis(LONG_MS)))
                 .await?;
-        patiently(&self.store, || self.leases.put(lease, Key::new("leased"), "v".into())).await?;
+        patiently(&self.store, || self.leases.put(lease, Key::new("leased"), "v".into(), true))
+            .await?;
         self.put("old").await?;
         Ok(Stored { lease, version: self.timestamp().await?, at, outage_count })
     }

@@ -385,11 +385,7 @@ impl Tenant {
                 let (key, value): (Bytes, Bytes) = (self.draw_key(rng), draw_document(rng));
                 let (full_key, is_sticky): (Key, bool) = (self.key(&key), rng.chance(500_000));
                 let call = async {
-                    let at: Timestamp = if is_sticky {
-                        leases.put_sticky(id, full_key, value.clone()).await?
-                    } else {
-                        leases.put(id, full_key, value.clone()).await?
-                    };
+                    let at: Timestamp = leases.put(id, full_key, value.clone(), is_sticky).await?;
                     Ok(Response { results: Vec::new(), at: Some(at) })
                 };
                 let model = |draft: &mut Draft<'_>| {

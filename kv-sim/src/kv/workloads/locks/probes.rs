@@ -69,7 +69,7 @@ impl Probes {
     /// A lease expires on time while a transaction blocks the expiry of another one.
     async fn expire_beside_blocked_lease(&mut self) -> Result {
         let (blocked, key): (LeaseId, Key) = (self.grant(SHORT_TTL).await?, Key::new("l/blocked"));
-        self.leases.put(blocked, key.clone(), "leased".into()).await?;
+        self.leases.put(blocked, key.clone(), "leased".into(), false).await?;
         let store: Store = self.leases.store.clone();
         let txn: TxnHandle = store.begin(Age(0)).await?;
         let result: Result = match store.call(Call::Txn { txn, op: TxnOp::Get { key } }).await {
@@ -117,7 +117,7 @@ impl Probes {
         let [leased, detached] = ["leased", "detached"]
             .map(|name| Key { keyspace, bytes: format!("{name}/{id}").into() });
         for key in [&leased, &detached] {
-            self.leases.put(id, key.clone(), "leased".into()).await?;
+            self.leases.put(id, key.clone(), "leased".into(), false).await?;
         }
         store
             .call(Call::Write(WriteOp::Put { key: detached.clone(), value: Value::string("free") }))
