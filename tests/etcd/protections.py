@@ -88,7 +88,8 @@ def passwords_and_tokens(cluster: Cluster) -> None:
     with rejected(*BAD_TOKEN):
         cluster.client(token=forged).call("Range", key=b"ann/a")
     encoded = "kve_" + urlsafe_b64encode(f"ann\0{PASSWORD}".encode()).decode().rstrip("=")  # As 0.4.0 issued them.
-    cluster.client(token=encoded).call("Put", key=b"ann/a")
+    with rejected(*BAD_TOKEN):
+        cluster.client(token=encoded).call("Put", key=b"ann/a")
 
     # A token counts for its own request, not for later ones on the connection.
     client = cluster.client(1, token=tokens[1])

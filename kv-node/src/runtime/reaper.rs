@@ -42,7 +42,7 @@ async fn reap(own: &Address, security: &Security, duty: &watch::Receiver<Duty>) 
         let etcd_keyspace = || Some(duty.borrow().as_ref()?.named(revision::KEYSPACE).ok()?.id);
         tokio::select! {
             never = leases.reap_with(is_removed, is_purged) => match never {},
-            never = kv_etcd::reap_linked_leases(&leases, etcd_keyspace) => match never {},
+            never = kv_etcd::keep_converting_leases(&leases, etcd_keyspace) => match never {},
         }
     }
     tokio::time::sleep(std::time::Duration::from_secs(1)).await;

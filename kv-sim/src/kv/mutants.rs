@@ -385,8 +385,9 @@ pub(super) const ALL: &[Mutant] = mutants! {
     Core::EtcdSweepRemovesKeptVersion: "etcd/calm", 2, "etcd";
     Core::EtcdRenewalIgnored: "etcd/calm", 0, "etcd";
     Core::EtcdWorkCountedByPages: "etcd/contention", 0, "same-states";
-    Core::EtcdOldKeySkipped: "etcd/upgrade", 1, "etcd";
-    Etcd::EtcdLinkOutlivesLease: "etcd/calm", 0, "convergence";
+    Core::EtcdOldKeySkipped: "etcd/migration", 1, "etcd";
+    Etcd::EtcdLinkOutlivesLease: "etcd/migration", 0, "convergence";
+    Etcd::EtcdKeyStaysWithNativeLease: "etcd/migration", 0, "etcd";
     Etcd::EtcdWatchNotWoken: "etcd/calm", 0, "etcd";
     Etcd::EtcdCompactedAtPresent: "etcd/calm", 0, "etcd";
     Etcd::ReplicaPagesDiffer: "etcd/calm", 6, "etcd";

@@ -191,7 +191,7 @@ safety_seconds = -1
          \"redis-expiry\", \"feed\", \
          \"locks\", \"features\", \"steps\", \"invalid-calls\", \"status\", \
          \"bulk\", \"eventual-bulk\", \"client-library\", \"large-strings\", \"key-counts\", \
-         \"batched-reads\", \"zones\", \"recovery\", \"etcd\", \"etcd-bursts\", \
+         \"batched-reads\", \"zones\", \"recovery\", \"etcd\", \"etcd-bursts\", \"etcd-migration\", \
          \"contention-native\", \"contention-redis\", \"contention-sql\", \"contention-mixed\", \
          \"time\", \"redis-settings\", \"etcd-restores\", not \"queue\"",
         "10:1: `workload.mix` must give at least one operation a weight above 0",

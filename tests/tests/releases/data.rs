@@ -233,6 +233,13 @@ fn node_of_0_5_keeps_everything() {
 }
 
 #[test]
+fn node_of_0_4_that_0_5_has_run_keeps_its_etcd_leases_and_strict_types() {
+    for archive in ["r4/data/unfinalized.tar.gz", "r4/data/upgraded.tar.gz"] {
+        check_archive(archive, 1, &["r4/data/from-0.4.txt"]);
+    }
+}
+
+#[test]
 fn standby_of_0_5_is_promoted() {
     check_archive("r4/data/standby.tar.gz", 1, &["r4/data/standby.txt", "r4/content.txt"]);
 }

@@ -48,13 +48,8 @@ pub async fn markers<S: Store>(
     Ok(answer::page(store.call(scan).await?).rows.into_iter().filter_map(marker).collect())
 }
 
-/// The compacted revision in a marker. Without a number, it is that of the marker's own write.
-pub fn compacted_in(Found { version, value: Value::String(text) }: &Found) -> i64 {
-    String::from_utf8_lossy(text).parse().unwrap_or_else(|_| revision::of(*version))
-}
-
 /// Returns whether a marker says that revisions count writes.
-pub fn is_counted(marker: &Found) -> bool {
+fn is_counted(marker: &Found) -> bool {
     marker.value == Value::string(COUNTED)
 }
 
@@ -157,16 +152,15 @@ impl Home {
         if let Some(status) = status.filter(|status| !status.is_counted) {
             return Ok(status);
         } else if status.is_none() {
-            // A port that uses the clock creates the same key before it serves, so only one of the two can win.
+            // A keyspace whose revisions follow the clock has its marker already.
             let key = Key { keyspace: system, bytes: revision::compaction_key(self.keyspace) };
             let claim = WriteOp::Cas { key, expect: Expect::Absent, value: Value::string(COUNTED) };
             store.call(Call::Write(claim)).await?;
         }
-        let mut compacted: Option<i64> = None;
+        let mut follows_clock: bool = false;
         for (keyspace, marker) in markers(store, system).await? {
             if keyspace == self.keyspace {
-                compacted =
-                    (status.is_none() && !is_counted(&marker)).then(|| compacted_in(&marker));
+                follows_clock = status.is_none() && !is_counted(&marker);
             } else if let Some(other) =
                 self.status_of(store, keyspace).await?.filter(|it| it.is_counted)
             {
@@ -179,11 +173,12 @@ impl Home {
         if let Some(status) = status.filter(|status| status.revision >= first) {
             return Ok(status);
         }
-        let op = Op::Activate {
-            is_counted: compacted.is_none(),
-            first: compacted.unwrap_or(first),
-            retention: Retention::default(),
-        };
+        if follows_clock {
+            // The history begins now, so all earlier revisions are compacted.
+            first = revision::of(catalog::timestamp(store).await?);
+        }
+        let op =
+            Op::Activate { is_counted: !follows_clock, first, retention: Retention::default() };
         let is_activated: bool = self.write(store, UserId::ANONYMOUS, op).await?.is_ok();
         let failed = || {
             ErrorKind::Invalid

@@ -14,18 +14,10 @@ use crate::status::{Result, Status};
 impl<S: Store + 'static> Etcd<S> {
     /// The oldest revision after `position` from which a watch can be served. Clients resume from it without listing
     /// their keys again, so a later one would make them skip events that still exist.
-    pub(crate) async fn oldest_watchable(
-        &self,
-        position: i64,
-        wants_previous: bool,
-    ) -> Result<i64> {
+    pub(crate) async fn oldest_watchable(&self, position: i64) -> Result<i64> {
         let (current, compacted) = self.revisions().await?;
         planted!(Mutant::EtcdCompactedAtPresent, return Ok(current));
-        let first: i64 = compacted.max(position + 1);
-        match self.has_history_at(first - 1) {
-            true => Ok(first),
-            false => self.oldest_in_feed(first, current, wants_previous).await,
-        }
+        Ok(compacted.max(position.max(self.history_from) + 1))
     }
 }
 
@@ -36,13 +28,7 @@ impl<S: Store + 'static> Session<S> {
         CompactionRequest { revision }: CompactionRequest,
     ) -> Result<HeaderResponse> {
         self.authorize(Right::Write, &Span::ALL)?;
-        self.etcd.await_upgrade_check().await?;
-        let current: i64 = match self.etcd.is_legacy() {
-            true => self.etcd.legacy_compact(revision).await?,
-            false => {
-                self.submit(Op::Compact(revision)).await?.map_err(Status::of_failure)?.revision
-            }
-        };
-        Ok(HeaderResponse { header: self.etcd.header(current) })
+        let applied = self.submit(Op::Compact(revision)).await?.map_err(Status::of_failure)?;
+        Ok(HeaderResponse { header: self.etcd.header(applied.revision) })
     }
 }

@@ -95,9 +95,6 @@ impl<S: Store + 'static> Etcd<S> {
         (after, mut until): (i64, Option<i64>),
         detail: Detail,
     ) -> Result<Revisions> {
-        if !self.has_history_at(after) {
-            return Box::pin(self.feed_revisions(&span.stored(), (after, until), detail)).await;
-        }
         let mut read =
             Revisions { events: Vec::new(), mark: after, reserved: self.memory.reserve() };
         let mut from: Position = (after + 1, 0);
@@ -116,9 +113,6 @@ impl<S: Store + 'static> Etcd<S> {
 
     /// The revision of the first event after `after`, or `until` if there is none before it.
     pub(crate) async fn first_change(&self, span: &Span, after: i64, until: i64) -> Result<i64> {
-        if !self.has_history_at(after) {
-            return self.first_in_feed(&span.stored(), after, until).await;
-        }
         let mut from: Position = (after + 1, 0);
         while from.0 <= until {
             let Events { events, next } =

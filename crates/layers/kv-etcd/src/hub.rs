@@ -83,9 +83,7 @@ impl<S: Store + 'static> Hub<S> {
         loop {
             let (before, began): (i64, Instant) = (self.mark(), store.now());
             let is_idle: bool = began >= current_at + IDLE_INTERVAL;
-            if self.etcd.is_legacy() {
-                _ = Box::pin(self.etcd.check_upgrade(false)).await;
-            }
+
             let result: Result =
                 if is_idle { self.reach_now().await } else { self.advance(None).await };
             match &result {

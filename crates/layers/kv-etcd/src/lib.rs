@@ -9,7 +9,7 @@
 //! - [`txn`]: the interpreter for all reads and writes, with [`validate`], [`plan`], [`range`] and [`span`].
 //! - [`watch`]: watch streams. [`hub`]: the reader that they share, with [`subscribers`], [`backlog`] and [`events`].
 //! - [`lease`], [`election`] and [`compaction`]. [`replica`]: reads without a quorum.
-//! - [`legacy`]: the way of release 0.4.0, for unfinished upgrades.
+//! - [`conversion`]: the one-time migration of the leases that release 0.4.0 has stored.
 //!
 //! # Invariants
 //!
@@ -18,13 +18,13 @@
 
 mod backlog;
 mod compaction;
+mod conversion;
 mod election;
 mod events;
 pub mod grpc;
 mod hub;
 pub mod json;
 mod lease;
-mod legacy;
 pub mod members;
 mod memory;
 pub mod messages;
@@ -43,8 +43,8 @@ mod watch;
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
+pub use conversion::keep_converting_leases;
 pub use hub::Hub;
-pub use legacy::reap_linked_leases;
 pub use memory::{Memory, Reservation};
 pub use replica::Replica;
 pub use session::{Etcd, Permissions, Session};

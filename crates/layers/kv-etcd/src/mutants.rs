@@ -5,8 +5,10 @@ kv_types::declare_mutants! {
     EtcdCompactedAtPresent = "etcd-compacted-at-present",
     /// A read without a quorum takes each page at the replica's newest revision.
     ReplicaPagesDiffer = "replica-pages-differ",
-    /// The keys that were attached to a lease of release 0.4.0 after the upgrade outlive it.
+    /// A key that names an unknown lease is never deleted.
     EtcdLinkOutlivesLease = "etcd-link-outlives-lease",
+    /// A native lease deletes its etcd keys after their lease was converted.
+    EtcdKeyStaysWithNativeLease = "etcd-key-stays-with-native-lease",
     /// A write does not wake a watch whose range has a shorter prefix than another one's.
     EtcdWatchNotWoken = "etcd-watch-not-woken",
 }

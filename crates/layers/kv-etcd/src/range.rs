@@ -4,7 +4,6 @@ use std::cmp::Ordering;
 use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
-use kv_router::TxnHandle;
 use kv_task::Store;
 use kv_types::etcd::{self, Detail, Entry, Freshness, Keys, Page, Query};
 
@@ -40,8 +39,6 @@ pub(crate) enum Source {
     /// The first page turns this into its revision.
     Current,
     Revision(i64),
-    /// The newest state, under the locks of a [legacy](crate::legacy) transaction.
-    Locked(TxnHandle),
 }
 
 impl<S: Store + 'static> Etcd<S> {
@@ -55,21 +52,16 @@ impl<S: Store + 'static> Etcd<S> {
         detail: Detail,
     ) -> Result<Page> {
         let limit: u32 = u32::try_from(limit).unwrap_or(u32::MAX);
-        let in_history: Option<i64> = match *source {
-            Source::Current => (!self.is_legacy()).then_some(0),
-            Source::Revision(revision) => self.has_history_at(revision).then_some(revision),
-            Source::Locked(_) => None,
+        let revision: i64 = match *source {
+            Source::Current => 0,
+            Source::Revision(revision) => revision,
         };
-        let page: Page = match in_history {
-            Some(revision) => {
-                let query = Query::Range { revision, limit, detail };
-                self.home
-                    .read(store, keys, Freshness::Linearizable, query)
-                    .await?
-                    .map_err(Status::of_failure)?
-            }
-            None => Box::pin(self.legacy_page(store, *source, keys, limit, detail)).await?,
-        };
+        let query = Query::Range { revision, limit, detail };
+        let page: Page = self
+            .home
+            .read(store, keys, Freshness::Linearizable, query)
+            .await?
+            .map_err(Status::of_failure)?;
         if *source == Source::Current {
             *source = Source::Revision(page.revision);
         }
@@ -174,7 +166,7 @@ impl<S: Store + 'static> Session<S> {
         }
         response.header = match source {
             Source::Revision(revision) => self.etcd.header(revision),
-            Source::Current | Source::Locked(_) => Box::pin(self.etcd.current_header()).await?,
+            Source::Current => Box::pin(self.etcd.current_header()).await?,
         };
         Ok(response)
     }

@@ -24,7 +24,7 @@ use kv_types::{codec, lease, planted, revision, ring};
 use crate::memory::Memory;
 use crate::messages::MemberListResponse;
 use crate::mutants::Mutant;
-use crate::session::{Etcd, NO_HISTORY};
+use crate::session::Etcd;
 use crate::status::{Result, Status};
 use crate::validate::Limits;
 
@@ -35,7 +35,7 @@ pub struct Replica<S> {
     address: Address,
     catalog: Arc<Catalog>,
     view: Arc<MapView>,
-    /// Where the shard's history begins; none if this node cannot tell how the etcd keys are numbered.
+    /// Where the shard's history begins; none if this node does not have it.
     history_from: Option<i64>,
 }
 
@@ -62,25 +62,13 @@ impl<S: Store + 'static> Replica<S> {
     }
 
     async fn find_history(&self) -> Result<Option<i64>> {
-        let Ok([keyspace, system]) = self.keyspaces() else { return Ok(None) };
-        let is_held = |shard: ShardId| is_held_at(&self.view, shard, &self.address);
+        let Ok([keyspace, _]) = self.keyspaces() else { return Ok(None) };
         let home = Home { keyspace, shard_count: self.view.map.shard_count() };
-        if !is_held(home.shard()) {
-            return Ok(None);
-        } else if let Some(status) = home.status(self).await? {
-            let legacy: Option<i64> = (!status.is_counted).then_some(NO_HISTORY);
-            return Ok(if status.is_ready { Some(status.history_from) } else { legacy });
-        }
-        // This replica may just have missed the activation, and revisions from the clock would then be far too high.
-        let key = Key { keyspace: system, bytes: revision::compaction_key(keyspace) };
-        if !is_held(ring::shard_of(&key, home.shard_count)) {
+        if !is_held_at(&self.view, home.shard(), &self.address) {
             return Ok(None);
         }
-        Ok(self
-            .get(key, None)
-            .await?
-            .filter(|marker| !kv_task::etcd::is_counted(marker))
-            .map(|_| NO_HISTORY))
+        let status = home.status(self).await?;
+        Ok(status.filter(|status| status.is_ready).map(|status| status.history_from))
     }
 
     fn keyspaces(&self) -> Result<[KeyspaceId; 2]> {
@@ -98,7 +86,7 @@ impl<S: Store + 'static> Replica<S> {
     pub fn etcd(&self, member_id: u64, memory: Memory, limits: Limits) -> Result<Arc<Etcd<Self>>> {
         let mut etcd =
             Etcd::new(self.clone(), self.keyspaces()?, &self.view.map, member_id, memory, limits);
-        etcd.history_from = self.history_from.ok_or(Status::NO_LEADER)?.into();
+        etcd.history_from = self.history_from.ok_or(Status::NO_LEADER)?;
         Ok(etcd.into())
     }
 
@@ -145,22 +133,11 @@ impl<S: Store + 'static> Replica<S> {
         Ok(page)
     }
 
-    async fn get(&self, key: Key, at: Option<Timestamp>) -> StoreResult<S, Option<Found>> {
+    async fn get(&self, key: Key) -> StoreResult<S, Option<Found>> {
         let end = Key { bytes: [&key.bytes[..], &[0]].concat().into(), ..key };
         let range = KeyRange { start: key, end: Some(end) };
-        let at: Timestamp = match at {
-            Some(at) => at,
-            None => self.time(range.clone()).await?,
-        };
+        let at: Timestamp = self.time(range.clone()).await?;
         Ok(self.page(range, at, PageLimit::MAX).await?.rows.pop().map(|row| row.found))
-    }
-
-    /// Answers [`Inspection::StringCount`].
-    async fn count(&self, range: KeyRange, at: Timestamp) -> StoreResult<S, Done> {
-        let Page { rows, next } = self.page(range, at, PageLimit::MAX).await?;
-        let count: Vec<u8> = (rows.len() as u64).to_be_bytes().into();
-        let values = vec![Some(count.into()), next.map(|key| key.bytes)];
-        Ok(Done { moment: Some(at.into()), result: Ok(Output::Values(values)) })
     }
 }
 
@@ -179,12 +156,8 @@ impl<S: Store + 'static> Store for Replica<S> {
     #[expect(clippy::wildcard_enum_match_arm, reason = "any other call needs a quorum")]
     async fn call(&self, call: Call) -> StoreResult<S, Answer> {
         Ok(match call {
-            Call::Timestamp => Answer::Timestamp(self.time(self.etcd_keys()?).await?),
-            Call::Get { key } => Answer::Got(self.get(key, None).await?),
-            Call::GetAt { key, at } => Answer::Got(self.get(key, Some(at)).await?),
-            Call::ScanAt { range, at, limit } => Answer::Page(self.page(range, at, limit).await?),
+            Call::Get { key } => Answer::Got(self.get(key).await?),
             Call::Inspect(_, at, inspection) => match *inspection {
-                Inspection::StringCount(range) => Answer::Done(self.count(range, at).await?.into()),
                 Inspection::Etcd(mut read) => {
                     read.freshness = Freshness::Local;
                     if let etcd::Query::Range { revision, .. } = &mut read.query {

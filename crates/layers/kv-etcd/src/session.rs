@@ -1,9 +1,9 @@
 //! The state that all requests of a port share, and that of one request.
 
-use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
-use bytes::Bytes;
 use kv_router::Call;
 use kv_task::etcd::{self, Home};
 use kv_task::{Store, answer, catalog};
@@ -13,11 +13,12 @@ use kv_types::etcd::{Applied, Failure, Op, key_range};
 use kv_types::feed::Feed;
 use kv_types::id::KeyspaceId;
 use kv_types::keyspace::{Catalog, Keyspace, KeyspaceChange, Setting};
-use kv_types::op::{Key, KeyRange};
+use kv_types::op::KeyRange;
 use kv_types::revision::{self, KEYSPACE};
-use kv_types::time::Instant;
 use kv_watch::Leases;
 
+use crate::conversion::convert_leases;
+use crate::events::PAUSE;
 use crate::memory::{Memory, Reservation};
 use crate::messages::ResponseHeader;
 use crate::range::Counts;
@@ -28,8 +29,8 @@ use crate::validate::Limits;
 /// The Raft term that we report. It is constant because Patroni avoids a node whose term is lower than another's.
 pub(crate) const TERM: u64 = 1;
 
-/// Where the shard's history begins for a port that is still on the [legacy](crate::legacy) path.
-pub(crate) const NO_HISTORY: i64 = i64::MAX;
+/// For how long opening waits for the shard to index the keys that are older than its history.
+const INDEXING_WAIT: Duration = Duration::from_secs(3);
 
 /// Checks a user's current permissions on stored keys.
 ///
@@ -44,9 +45,7 @@ pub struct Etcd<S> {
     pub(crate) home: Home,
     pub(crate) system: KeyspaceId,
     /// The revision from which on the shard has the history.
-    pub(crate) history_from: AtomicI64,
-    /// When the port has last asked for that.
-    pub(crate) upgrade_checked_at: Mutex<Instant>,
+    pub(crate) history_from: i64,
     pub(crate) memory: Memory,
     pub(crate) limits: Limits,
     pub(crate) counts: Mutex<Counts>,
@@ -78,17 +77,16 @@ impl<S: Store + 'static> Etcd<S> {
         memory: Memory,
         limits: Limits,
     ) -> Result<Arc<Self>> {
-        let system: KeyspaceId = Leases::open(store.clone()).await?.system;
+        let leases: Leases<S> = Leases::open(store.clone()).await?;
+        let system: KeyspaceId = leases.system;
         let keyspace: KeyspaceId = open_keyspace(&store, system).await?;
         let map: ClusterMap = answer::map(store.call(Call::Map).await?).map;
         let started: i64 = revision::of(catalog::timestamp(&store).await?);
         let mut etcd = Self::new(store, [keyspace, system], &map, member_id, memory, limits);
         // Like etcd's, lease ids consist of the member, the time at which it has started, and a counter.
         etcd.last_lease_id = AtomicU64::new(member_id << 53 | started.cast_unsigned());
-        etcd.follow_upgrade().await?;
-        if etcd.is_legacy() {
-            etcd.open_legacy().await?;
-        }
+        etcd.history_from = activate(&etcd.store, etcd.home, system).await?;
+        convert_leases(&leases, etcd.home).await?;
         Ok(Arc::new(etcd))
     }
 
@@ -102,11 +100,10 @@ impl<S: Store + 'static> Etcd<S> {
     ) -> Self {
         let (cluster_id, shard_count): (u64, u32) = (map.cluster.0 as u64, map.shard_count());
         Self {
-            upgrade_checked_at: Mutex::new(store.now()),
             store,
             home: Home { keyspace, shard_count },
             system,
-            history_from: AtomicI64::new(NO_HISTORY),
+            history_from: 0,
             memory,
             limits,
             counts: Mutex::default(),
@@ -135,35 +132,19 @@ impl<S: Store + 'static> Etcd<S> {
         self.last_lease_id.fetch_add(1, Ordering::Relaxed).cast_signed() & i64::MAX
     }
 
-    pub(crate) fn system_key(&self, bytes: Bytes) -> Key {
-        Key { keyspace: self.system, bytes }
-    }
-
     pub(crate) fn header(&self, revision: i64) -> Option<ResponseHeader> {
         Some(ResponseHeader { revision, ..self.header })
     }
 
-    /// Returns whether the shard has the state at a revision, and the events after it.
-    pub(crate) fn has_history_at(&self, revision: i64) -> bool {
-        !self.is_legacy() && revision >= self.history_from.load(Ordering::Relaxed)
-    }
-
-    pub(crate) fn is_legacy(&self) -> bool {
-        self.history_from.load(Ordering::Relaxed) == NO_HISTORY
-    }
-
     /// The current revision, and the oldest one that may be read.
     pub(crate) async fn revisions(&self) -> Result<(i64, i64)> {
-        if self.is_legacy() {
-            return Ok((self.clock_revision().await?, self.legacy_compacted().await?.0));
-        }
         let status =
             self.home.status(&self.store).await?.filter(|it| it.is_ready).ok_or(Status::RESET)?;
         Ok((status.revision, status.compacted))
     }
 
     pub(crate) async fn current(&self) -> Result<i64> {
-        if self.is_legacy() { self.clock_revision().await } else { Ok(self.revisions().await?.0) }
+        Ok(self.revisions().await?.0)
     }
 
     /// A response header with the current revision.
@@ -173,20 +154,31 @@ impl<S: Store + 'static> Etcd<S> {
 
     /// Returns whether revisions count writes. Otherwise they follow the clock.
     pub fn counts_writes(&self) -> bool {
-        self.has_history_at(0)
+        self.history_from == 0
     }
 
     /// Makes revisions continue from at least this one, unless they follow the clock. Earlier ones count as compacted.
     pub async fn raise_revision(&self, revision: i64) -> Result {
-        if self.is_legacy() {
-            return Ok(());
-        }
         let current: i64 = self.current().await?;
         if current < revision {
             // All mod revisions change, so even a watch that waits for the next revision must be cancelled.
             self.home.activate(&self.store, self.system, revision.max(current + 2)).await?;
         }
         Ok(())
+    }
+}
+
+/// Has the shard keep the history of the keyspace. Returns the revision at which that begins.
+async fn activate<S: Store>(store: &S, home: Home, system: KeyspaceId) -> Result<i64> {
+    let deadline = store.now() + INDEXING_WAIT;
+    loop {
+        let status = home.activate(store, system, 0).await?;
+        if status.is_ready {
+            return Ok(status.history_from);
+        } else if store.now() >= deadline {
+            return Err(Status::INDEXING);
+        }
+        store.sleep(PAUSE).await;
     }
 }
 

@@ -25,10 +25,6 @@ impl Span {
         Self::new(key, &Bytes::new())
     }
 
-    pub(crate) fn is_single(&self) -> bool {
-        self.end.is_empty()
-    }
-
     pub(crate) fn is_empty(&self) -> bool {
         !self.contains(&self.key)
     }

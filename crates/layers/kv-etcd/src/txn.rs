@@ -6,7 +6,7 @@
 
 use kv_task::Store;
 use kv_types::access::Right;
-use kv_types::etcd::{self, Applied, Failure};
+use kv_types::etcd::{self, Applied};
 use kv_types::planted;
 
 use crate::messages::{
@@ -60,10 +60,7 @@ impl<S: Store + 'static> Session<S> {
     pub async fn txn(&self, request: TxnRequest) -> Result<TxnResponse> {
         let uses: Vec<(Use, Span)> = validate(&request, self.etcd.limits)?;
         uses.iter().try_for_each(|(kind, span)| self.authorize(kind.right(), span))?;
-        // The rarer paths are boxed, which keeps the future of a plain get or put small.
-        if self.etcd.is_legacy() {
-            Box::pin(self.etcd.check_upgrade(request.names_leases())).await?;
-        }
+
         if let (
             [],
             [RequestOp { request_range: Some(range @ RangeRequest { revision: 0, .. }), .. }],
@@ -77,11 +74,10 @@ impl<S: Store + 'static> Session<S> {
                 vec![ResponseOp { response_range: Some(response), ..ResponseOp::default() }];
             return Ok(TxnResponse { header, succeeded: true, responses });
         }
+        // The rarer path is boxed, which keeps the future of a plain get or put small.
         let (steps, revision): (Vec<Step<'_>>, i64) =
             if uses.iter().all(|(kind, _)| kind.right() == Right::Read) {
                 Box::pin(self.read_only(&request)).await?
-            } else if self.etcd.is_legacy() {
-                Box::pin(self.legacy_txn(&request, &uses)).await?
             } else {
                 let mut steps: Vec<etcd::Step> = Vec::new();
                 request.flatten(&mut steps);
@@ -97,10 +93,6 @@ impl<S: Store + 'static> Session<S> {
 
     /// Stores keys of another etcd server with their create revisions, versions and leases, in one transaction.
     pub async fn import(&self, kvs: &[KeyValue]) -> Result {
-        self.etcd.await_upgrade_check().await?;
-        if self.etcd.is_legacy() {
-            return self.legacy_import(kvs).await;
-        }
         self.etcd
             .raise_revision(kvs.iter().map(|kv| kv.create_revision).max().unwrap_or(0))
             .await?;
@@ -123,17 +115,7 @@ impl<S: Store + 'static> Session<S> {
 
     async fn run_steps(&self, steps: Vec<etcd::Step>) -> Result<Applied> {
         let op = etcd::Op::Txn { steps, previous_bytes_max: self.etcd.memory.total as u64 / 2 };
-        let mut linked: Vec<i64> = Vec::new();
-        loop {
-            match self.submit(op.clone()).await? {
-                Err(Failure::NoLease(id) | Failure::Denied(id))
-                    if !linked.contains(&id) && Box::pin(self.link_native_lease(id)).await? =>
-                {
-                    linked.push(id);
-                }
-                result => return result.map_err(Status::of_failure),
-            }
-        }
+        self.submit(op).await?.map_err(Status::of_failure)
     }
 
     async fn respond(&self, steps: &[Step<'_>], revision: i64) -> Result<TxnResponse> {

@@ -159,7 +159,7 @@ impl<S: Store + 'static, P: Peer> Stream<'_, S, P> {
         };
         self.peer.send(WatchResponse { created: true, ..self.response(id, now) }).await?;
         if request.start_revision != 0 && request.start_revision < compacted {
-            let oldest: i64 = self.session.etcd.oldest_watchable(0, request.prev_kv).await?;
+            let oldest: i64 = self.session.etcd.oldest_watchable(0).await?;
             self.cancel(id, oldest, String::new()).await?;
         } else if let Some(watch) =
             self.watches.get_mut(&id).filter(|_| request.start_revision != 0)
@@ -291,7 +291,7 @@ impl<S: Store + 'static, P: Peer> Stream<'_, S, P> {
     async fn cancel_as_compacted(&mut self, id: i64, cause: &Status) -> Result {
         let (etcd, watch) = (&self.session.etcd, &self.watches[&id]);
         let oldest: i64 = match *cause == Status::COMPACTED {
-            true => etcd.oldest_watchable(watch.position, watch.wants_previous.is_some()).await?,
+            true => etcd.oldest_watchable(watch.position).await?,
             false => etcd.first_change(&watch.span, watch.position, self.target).await? + 1,
         };
         self.cancel(id, oldest, String::new()).await

@@ -126,8 +126,7 @@ impl Connection {
                 }
             })?;
         let respond = async {
-            let token: String =
-                self.server.tokens.issue(login, &credentials, &*self.access()?).await?;
+            let token: String = self.server.tokens.issue(login, &*self.access()?).await?;
             let header: Option<ResponseHeader> = match self.server.is_isolated() {
                 true => Some(ResponseHeader::default()),
                 false => self.server.etcd().await?.current_header().await?,
@@ -219,9 +218,8 @@ pub(super) fn credentials_of(headers: &HeaderMap) -> Option<Credentials> {
         headers.get("token").or_else(|| headers.get(AUTHORIZATION))?.as_bytes(),
     );
     let token: &str = text.trim_start_matches("Bearer ");
-    match tokens::decode(token) {
-        Some(credentials) => Some(credentials),
-        None if token.contains(' ') => credentials_in(headers),
-        None => (!token.is_empty()).then(|| Credentials::token(token)),
+    if token.contains(' ') {
+        return credentials_in(headers);
     }
+    (!token.is_empty()).then(|| Credentials::token(token))
 }

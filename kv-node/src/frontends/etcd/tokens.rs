@@ -2,17 +2,12 @@
 //!
 //! A token is random, and `kv.system` holds only its hash, so every node can check it and no stored value reveals it.
 //! It expires after a day without use rather than at a fixed time, because some clients log in only once.
-//!
-//! Until an upgrade to format version 4 is finalized, other nodes may not know these tokens. The credentials themselves
-//! are then encoded as the token, and those tokens stay valid.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use base64::Engine as _;
-use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use bytes::Bytes;
 use kv_client::Client;
 use kv_client::access::{digest_of, new_token};
@@ -25,9 +20,8 @@ use kv_etcd::{Code, Result, Status};
 use kv_task::{Attempts, Store as _, Transaction, answer, catalog, transact};
 use tokio::time::Instant;
 
-/// The prefixes of random tokens, and of encoded credentials.
+/// The prefix of a token.
 const PREFIX: &str = "kvt_etcd_";
-const ENCODED_PREFIX: &str = "kve_";
 /// How often a node extends a token that is in use, and issues a new one for the same login.
 pub(super) const RENEWAL_INTERVAL: Duration = Duration::from_secs(3_600);
 /// The lifetime of a record: a day after the last use, which may have been just before a renewal was due.
@@ -93,27 +87,13 @@ pub(super) fn is_random(token: &str) -> bool {
     token.starts_with(PREFIX)
 }
 
-/// The credentials that a token encodes, if it is of that kind.
-pub(super) fn decode(token: &str) -> Option<Credentials> {
-    let bytes: Vec<u8> =
-        URL_SAFE_NO_PAD.decode(token.strip_prefix(ENCODED_PREFIX)?).unwrap_or_default();
-    let text: String = String::from_utf8(bytes).unwrap_or_default();
-    let (user, password) = text.split_once('\0').unwrap_or_default();
-    Some(Credentials::password(user, password))
-}
-
 impl Tokens {
     pub(super) fn new(client: Client) -> Arc<Self> {
         Self { client, known: Mutex::default(), issued: Mutex::default() }.into()
     }
 
     /// A token for a login whose credentials were just checked.
-    pub(super) async fn issue(
-        &self,
-        login: Login,
-        _credentials: &Credentials,
-        access: &Access,
-    ) -> Result<String> {
+    pub(super) async fn issue(&self, login: Login, access: &Access) -> Result<String> {
         let id: (UserId, u32) = (login.user, login.credential);
         let recent = locked(&self.issued)
             .get(&id)

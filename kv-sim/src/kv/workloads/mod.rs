@@ -46,7 +46,7 @@ use crate::kv::clients::workload::Workload;
 use crate::scenario::Scenario;
 
 /// All workloads, the default first.
-pub(super) const ALL: [&dyn Workload; 70] = [
+pub(super) const ALL: [&dyn Workload; 71] = [
     &single::REGISTER,
     &single::KV,
     &bank::Bank,
@@ -110,6 +110,7 @@ pub(super) const ALL: [&dyn Workload; 70] = [
     &transfer::Transfer::Recovery,
     &etcd::Etcd::Mixed,
     &etcd::Etcd::Bursts,
+    &etcd::Etcd::Migration,
     &contention::NATIVE,
     &contention::REDIS,
     &contention::SQL,

@@ -328,7 +328,7 @@ pub enum Failure {
     LeaseExists,
     /// The lease would have too many keys.
     LeaseFull,
-    /// The lease is [linked](Op::Link), so the request is one for the native lease.
+    /// The lease is [linked](Op::Link), and must be converted first.
     Linked,
 }
 
@@ -412,7 +412,7 @@ pub struct Status {
     pub revision: i64,
     /// The oldest revision that clients may read.
     pub compacted: i64,
-    /// The history has the state at this revision and all events after it. Earlier ones are in MVCC and the feed.
+    /// The history has the state at this revision and all events after it. Earlier ones count as compacted.
     pub history_from: i64,
     /// The number of [linked](Op::Link) leases.
     pub linked_count: u64,

@@ -37,10 +37,14 @@ pub fn timestamp(revision: i64) -> Timestamp {
     Timestamp::at_millis(revision >> COUNTER_BITS).after(revision % PER_MILLISECOND)
 }
 
-/// The key in `kv.system` that marks a keyspace as used. If it holds a number, revisions follow the clock, and that is
-/// the one up to which the keyspace was compacted before format version 4.
+/// The key in `kv.system` that marks a keyspace as used. If it holds a number, revisions follow the clock.
 pub fn compaction_key(keyspace: KeyspaceId) -> Bytes {
     format!("{STATE_PREFIX}compacted/{}", keyspace.0).into()
+}
+
+/// The key in `kv.system` that records that the leases of release 0.4.0 in a keyspace are converted.
+pub fn conversion_key(keyspace: KeyspaceId) -> Bytes {
+    format!("{STATE_PREFIX}leases-converted/{}", keyspace.0).into()
 }
 
 /// What etcd knows about a key besides its value and its last revision.

@@ -49,11 +49,18 @@ pub(super) enum Etcd {
     Mixed,
     /// All clients put all their keys at once, which can use up the revisions of a millisecond.
     Bursts,
+    /// Like `Mixed`, on a keyspace and with leases as release 0.4.0 stored them.
+    Migration,
 }
 
 impl Workload for Etcd {
     fn kind(&self) -> WorkloadKind {
-        crashing(if *self == Self::Mixed { "etcd" } else { "etcd-bursts" }, 8)
+        let name: &str = match self {
+            Self::Mixed => "etcd",
+            Self::Bursts => "etcd-bursts",
+            Self::Migration => "etcd-migration",
+        };
+        crashing(name, 8)
     }
 
     fn client(&self, scenario: &Scenario, boot: Boot) -> Box<dyn Caller> {
@@ -63,7 +70,7 @@ impl Workload for Etcd {
 
     fn history(&self, _scenario: &Scenario) -> Box<dyn History> {
         match self {
-            Self::Mixed => Recorder::of(&[(
+            Self::Mixed | Self::Migration => Recorder::of(&[(
                 CHECK,
                 &[Proof::OwnCommit, Proof::Lookup, Proof::Copy, Proof::Renewal, Proof::Turn],
             )]),
@@ -95,7 +102,7 @@ async fn run(kind: Etcd, store: Store, scenario: Scenario, share: Share, rng: Rn
         if !is_reaper {
             return std::future::pending().await;
         }
-        match race(leases.reap(), kv_etcd::reap_linked_leases(&leases, || Some(keyspace))).await {}
+        match race(leases.reap(), kv_etcd::keep_converting_leases(&leases, || Some(keyspace))).await {}
     };
     while store.until_crash(race(client.work(kind), reaper())).await.is_none() {}
     if is_reaper {
@@ -109,8 +116,10 @@ async fn open(
     kind: Etcd,
     member: u64,
 ) -> Result<(Arc<kv_etcd::Etcd<Store>>, Leases<Store>, Oracle)> {
-    if kind == Etcd::Bursts {
-        native::choose_clock(store).await?;
+    match kind {
+        Etcd::Mixed => {}
+        Etcd::Bursts => _ = native::choose_clock(store).await?,
+        Etcd::Migration => native::store_old_keyspace(store, member == 0).await?,
     }
     let etcd = kv_etcd::Etcd::open(store.clone(), member, Memory::new(4 << 20)).await?;
     let keyspace: KeyspaceId = catalog::keyspaces(store)
@@ -122,9 +131,7 @@ async fn open(
     let oracle =
         Oracle::open(store.clone(), Home::find(store, keyspace).await?, etcd.counts_writes())
             .await?;
-    if member == 0 && kind == Etcd::Mixed && !oracle.counts_writes() {
-        native::fill(&oracle).await?;
-    }
+
     Ok((etcd, Leases::open(store.clone()).await?, oracle))
 }
 
@@ -166,7 +173,7 @@ impl Client {
                 11 => Box::pin(self.resume_late()).await,
                 12 => Box::pin(self.read_old()).await,
                 13..15 => Box::pin(self.write_natively()).await,
-                15 => Box::pin(self.use_native_lease()).await,
+                15 if kind == Etcd::Migration => Box::pin(self.use_native_lease()).await,
                 _ => Box::pin(self.transact()).await,
             };
         }

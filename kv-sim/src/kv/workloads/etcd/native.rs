@@ -1,4 +1,4 @@
-//! Native clients that write etcd keys, as restores and the ports of release 0.4.0 do.
+//! Native clients that write etcd keys, as restores do and as release 0.4.0 did.
 
 use std::time::Duration;
 
@@ -7,17 +7,18 @@ use kv_core::client::Call;
 use kv_core::id::KeyspaceId;
 use kv_core::keyspace::KeyspaceChange;
 use kv_core::op::{Expect, Key, Value, WriteOp};
-use kv_core::revision;
+use kv_core::revision::{self, Header};
 use kv_core::txn::{Age, TxnWrite};
-use kv_etcd::messages::PutRequest;
+use kv_etcd::messages::Lease;
 use kv_etcd::{Result, Status};
-use kv_task::{Attempts, Store as _, catalog, transact};
+use kv_task::{Attempts, Store as _, answer, catalog, transact};
 use kv_watch::Leases;
 
 use super::{Client, KEYS, Oracle, Store, TTL};
 use crate::engine::Draw as _;
+use crate::kv::clients::tasks;
 
-/// More keys than one sweep adds to the history, so that an upgrade takes a while.
+/// More keys than one sweep adds to the history, so that the migration takes a while.
 const OLD_KEYS: usize = 1_500;
 const RETRY_TIME: Duration = Duration::from_secs(1);
 
@@ -25,14 +26,14 @@ fn key(oracle: &Oracle, name: &str) -> Key {
     Key { keyspace: oracle.home.keyspace, bytes: format!("{{e}}{name}").into() }
 }
 
-async fn commit(oracle: &Oracle, writes: Vec<TxnWrite>) -> Result {
-    let age = Age::from_unix_time(oracle.store.unix_time());
-    oracle.store.call(Call::WriteBatch { age, writes }).await?;
+async fn commit(store: &Store, writes: Vec<TxnWrite>) -> Result {
+    let age = Age::from_unix_time(store.unix_time());
+    store.call(Call::WriteBatch { age, writes }).await?;
     Ok(())
 }
 
 /// Leaves the keyspace as release 0.4.0 does after its first request, so that revisions follow the clock.
-pub(super) async fn choose_clock(store: &Store) -> Result {
+pub(super) async fn choose_clock(store: &Store) -> Result<KeyspaceId> {
     let system: KeyspaceId = Leases::open(store.clone()).await?.system;
     store
         .call(Call::ChangeKeyspace(KeyspaceChange::Create(revision::KEYSPACE.into(), Vec::new())))
@@ -47,16 +48,20 @@ pub(super) async fn choose_clock(store: &Store) -> Result {
     store
         .call(Call::Write(WriteOp::Cas { key, expect: Expect::Absent, value: Value::string("1") }))
         .await?;
-    Ok(())
+    Ok(etcd)
 }
 
-/// Writes keys that come before the shared ones.
-pub(super) async fn fill(oracle: &Oracle) -> Result {
-    let write = |index: usize| TxnWrite {
-        key: key(oracle, &format!("a/{index}")),
-        value: Some(Value::string("")),
-    };
-    commit(oracle, (0..OLD_KEYS).map(write).collect()).await
+/// Also fills it with keys that come before the shared ones. Fails for all but the writer until they are there.
+pub(super) async fn store_old_keyspace(store: &Store, is_writer: bool) -> Result {
+    let keyspace: KeyspaceId = choose_clock(store).await?;
+    let key = |index: usize| Key { keyspace, bytes: format!("{{e}}a/{index}").into() };
+    if answer::found(store.call(Call::Get { key: key(0) }).await?).is_some() {
+        return Ok(());
+    } else if !is_writer {
+        return Err(Status::CANCELLED);
+    }
+    let write = |index: usize| TxnWrite { key: key(index), value: Some(Value::string("")) };
+    commit(store, (0..OLD_KEYS).map(write).collect()).await
 }
 
 impl Client {
@@ -77,7 +82,7 @@ impl Client {
             TxnWrite { key: second, value: self.rng.chance(500_000).then_some(value) },
         ];
         if self.rng.chance(500_000) {
-            return commit(&self.oracle, writes).await;
+            return commit(&self.oracle.store, writes).await;
         }
         // A batch commits on its highest shard, which has the etcd keys. Here that shard must prepare instead.
         let (store, writes): (&Store, &[TxnWrite]) = (&self.oracle.store, &writes);
@@ -94,14 +99,36 @@ impl Client {
         .map(drop)
     }
 
-    /// Attaches a key to a lease like those of release 0.4.0.
+    /// Stores a lease with a key as release 0.4.0 did, and renews it through the etcd API for longer than its TTL.
     pub(super) async fn use_native_lease(&mut self) -> Result {
-        let number: u64 = 1 + self.rng.below(1 << 40);
-        self.lease = self.leases.grant(number, TTL).await?.number.cast_signed();
-        let key: Bytes = format!("n/{number}").into();
-        self.session()
-            .put(PutRequest { key, lease: self.lease, ..PutRequest::default() })
-            .await
-            .map(drop)
+        let (store, number): (&Store, u64) = (&self.oracle.store, 1 + self.rng.below(1 << 40));
+        let (id, name): (i64, String) = (number.cast_signed(), format!("n/{number}"));
+        let (key, stored): (Key, Bytes) =
+            (key(&self.oracle, &name), Header::next(None, id).encode(b""));
+        if self.rng.chance(200_000) {
+            // This lease does not exist, so the key must go.
+            store.call(Call::Write(WriteOp::Put { key, value: Value::String(stored) })).await?;
+            return Ok(());
+        }
+        let mut renewed_at: Duration = tasks::true_time(store);
+        let native = self.leases.grant(number, TTL).await?;
+        self.leases.put(native, key, stored, false).await?;
+        self.lease = id;
+        for _ in 0..8 {
+            let sent_at: Duration = tasks::true_time(store);
+            let response = self.session().lease_keep_alive(Lease { id }).await?;
+            // A client must then give its lease up. The margin is for clocks that drift.
+            if tasks::true_time(store) - renewed_at > TTL * 4 / 5 {
+                break;
+            }
+            let state =
+                self.oracle.state(&name, super::revision_of(response.header.as_ref())).await?;
+            self.oracle.require(response.ttl > 0 && !state.is_empty(), || {
+                format!("lease {id:x} or its key is gone, although it was renewed in time")
+            });
+            renewed_at = sent_at;
+            store.sleep(TTL / 4).await;
+        }
+        Ok(())
     }
 }
