@@ -2,7 +2,7 @@
 
 use std::io::Write;
 
-use kv_types::machine::plan::Change;
+use kv_types::plan::Change;
 
 use crate::args::{BackupArgs, BackupCommand, ClusterCommand, Command, RestoreArgs};
 use crate::exit::ExitCode;

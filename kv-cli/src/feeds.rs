@@ -11,7 +11,7 @@ use std::thread;
 use std::time::Duration;
 
 use kv_client::Bytes;
-use kv_client::feeds::{Change, Event, Feed, ScopedCursor, Start, Subject, Watch};
+use kv_client::feeds::{Change, Cursor, Event, Feed, Start, Subject, Watch};
 use kv_client::{ClientError, Timestamp};
 use kv_types::values::Kind;
 use serde_json::{Value as Json, json};
@@ -104,7 +104,7 @@ fn follow(
     } else {
         Subject::prefix(bytes(&args.prefix))
     };
-    let stored: Option<ScopedCursor> = args.cursor_file.as_deref().map_or(Ok(None), read_cursor)?;
+    let stored: Option<Cursor> = args.cursor_file.as_deref().map_or(Ok(None), read_cursor)?;
     let usual: Start =
         if args.snapshot { Start::Snapshot } else { args.after.map_or(Start::Now, Start::After) };
     let start: Start = stored.or(args.cursor).map_or(usual, Start::Resume);
@@ -117,15 +117,15 @@ fn follow(
     // Only the end of the snapshot has a cursor.
     let mut has_cursor: bool = start != Start::Snapshot;
     while left > 0 || !has_cursor {
-        let (changes, cursor): (Vec<(Timestamp, Change)>, Option<ScopedCursor>) =
+        let (changes, cursor): (Vec<(Timestamp, Change)>, Option<Cursor>) =
             match next(session, &mut watch)? {
                 Event::Snapshot(keys) => (keys, None),
-                Event::Progress(cursor) => (Vec::new(), Some(watch.scoped(cursor))),
+                Event::Progress(cursor) => (Vec::new(), Some(cursor)),
                 Event::Commit(commit, cursor) => {
                     left -= 1;
                     (
                         commit.changes.into_iter().map(|change| (commit.version, change)).collect(),
-                        Some(watch.scoped(cursor)),
+                        Some(cursor),
                     )
                 }
             };
@@ -171,16 +171,16 @@ fn next(session: &Session, watch: &mut Watch) -> Result<Event, ClientError> {
 fn print(
     session: &Session,
     changes: &[(Timestamp, Change)],
-    cursor: Option<ScopedCursor>,
+    cursor: Option<Cursor>,
     out: &mut dyn Write,
 ) -> Result<(), Failure> {
     if session.style.format == Format::Json {
         let shown: Vec<_> =
             changes.iter().map(|(version, change)| change.shown(*version, output::bytes)).collect();
         let line: Json = match cursor {
-            Some(scoped) => {
-                let version: String = scoped.cursor.version.to_string();
-                json!({ "version": version, "cursor": scoped.to_string(), "changes": shown })
+            Some(cursor) => {
+                let version: String = cursor.version.to_string();
+                json!({ "version": version, "cursor": cursor.to_string(), "changes": shown })
             }
             None => json!({ "snapshot": true, "changes": shown }),
         };
@@ -200,7 +200,7 @@ fn print(
     cursor
         .iter()
         .filter(|_| changes.is_empty())
-        .try_for_each(|scoped| writeln!(out, "{}\tprogress", scoped.cursor.version))?;
+        .try_for_each(|cursor| writeln!(out, "{}\tprogress", cursor.version))?;
     Ok(())
 }
 
@@ -265,7 +265,7 @@ fn run(
     }
 }
 
-fn read_cursor(path: &Path) -> Result<Option<ScopedCursor>, Failure> {
+fn read_cursor(path: &Path) -> Result<Option<Cursor>, Failure> {
     let wrong = |why: String| Failure::Usage(format!("{}: {why}", path.display()));
     match fs::read_to_string(path) {
         Ok(text) => text.parse().map(Some).map_err(|error| wrong(format!("{error}"))),
@@ -275,7 +275,7 @@ fn read_cursor(path: &Path) -> Result<Option<ScopedCursor>, Failure> {
 }
 
 /// Replaces the file atomically and durably, so that a crash or power loss leaves the old cursor or the new one.
-fn write_cursor(path: &Path, cursor: ScopedCursor) -> Result<(), Failure> {
+fn write_cursor(path: &Path, cursor: Cursor) -> Result<(), Failure> {
     let write = || -> io::Result<()> {
         // A durable cursor must not be ahead of output that was redirected to a file.
         let output = File::from(io::stdout().as_fd().try_clone_to_owned()?);

@@ -10,12 +10,11 @@ use std::time::{Duration, Instant};
 
 use kv_client::ClientError;
 use kv_router::CallError;
-use kv_types::availability::REACHABLE_WITHIN;
-use kv_types::availability::{QuorumRisk, replicas_given_up, risk_of};
+use kv_types::availability::{QuorumRisk, REACHABLE_WITHIN, replicas_given_up, risk_of};
 use kv_types::cluster::{ClusterMap, MetaError};
 use kv_types::group::Role;
 use kv_types::id::{NodeId, ShardId};
-use kv_types::machine::plan::Change;
+use kv_types::plan::Change;
 use kv_types::wire::{AdminRequest, Refusal};
 use serde_json::json;
 
@@ -26,8 +25,7 @@ use crate::format::Format;
 use crate::moves::{self, Loss, Planned};
 use crate::output::say;
 use crate::session::Session;
-use crate::zones;
-use crate::{nodes, probe};
+use crate::{nodes, probe, zones};
 
 /// Time limit for a leadership to arrive: longer than the leader itself tries.
 const TRANSFER_PATIENCE: Duration = Duration::from_secs(5);

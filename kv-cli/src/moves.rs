@@ -11,7 +11,7 @@ use kv_client::blocking::Client;
 use kv_types::availability::{copies, lost_with};
 use kv_types::cluster::{ClusterMap, ShardEntry};
 use kv_types::id::{NodeId, ShardId};
-use kv_types::machine::plan::{Change, Move};
+use kv_types::plan::{Change, Move};
 use kv_types::wire::{AdminReply, AdminRequest};
 use kv_types::zones::Zones;
 use serde_json::{Value as Json, json};

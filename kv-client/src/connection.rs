@@ -182,8 +182,7 @@ impl Task {
             Ok(open) => match self.converse(open).await {
                 Ok(()) => (true, ConnectionError::Closed),
                 Err(End::Failed(error)) => (true, error),
-                // Applications match on `ConnectionError`, so it cannot gain a variant.
-                Err(End::Mismatch(mismatch)) => (false, io::Error::other(mismatch).into()),
+                Err(End::Mismatch(mismatch)) => (false, ConnectionError::OtherCluster(mismatch)),
             },
             Err(error) => (false, error),
         };

@@ -5,7 +5,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use kv_router::CallError;
+use kv_router::{CallError, ClusterMismatch};
 use kv_types::id::Address;
 use kv_types::txn::OutcomeId;
 use kv_types::values::{ErrorKind, ValueError};
@@ -48,12 +48,10 @@ pub enum ClientError {
         /// The last connection error of each unreachable node, which often explains a timeout.
         connections: Vec<ConnectionFailure>,
     },
-    /// The client's task ended first: its runtime was shut down. *The outcome of a write is
-    /// unknown.*
+    /// The client's runtime was shut down before the call ended. The outcome of a write is unknown.
     #[error(
         "the client was shut down before the call ended; whether a write took effect is unknown"
     )]
-    /// The client's runtime was shut down before the call ended. The outcome of a write is unknown.
     Closed,
 }
 
@@ -185,11 +183,14 @@ impl fmt::Display for Failures<'_> {
 
 /// The reason why a connection failed. The client reconnects and resends its requests by itself.
 #[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
 pub enum ConnectionError {
-    /// The socket or TLS failed, or the node is not in the client's cluster. In the last case the
-    /// error wraps a [`ClusterMismatch`](kv_router::ClusterMismatch).
+    /// The socket or TLS failed.
     #[error("{}", crate::tls::cause(_0).unwrap_or_else(|| _0.to_string()))]
     Io(#[from] io::Error),
+    /// The node is not in the client's cluster.
+    #[error("{0}")]
+    OtherCluster(#[source] ClusterMismatch),
     /// The other side did not answer in time.
     #[error("timed out")]
     Timeout,

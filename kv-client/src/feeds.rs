@@ -57,7 +57,7 @@
 //!         Event::Progress(cursor) => cursor,
 //!         Event::Snapshot(_) => continue,
 //!     };
-//!     client.put("cursor/orders", watch.scoped(cursor).to_string()).await?;
+//!     client.put("cursor/orders", cursor.to_string()).await?;
 //! }
 //! # }
 //! ```
@@ -68,7 +68,7 @@ use kv_task::StoreError as _;
 pub use kv_types::feed::{Change, Feed, Operation};
 #[doc(hidden)]
 pub use kv_watch::deferred_value;
-pub use kv_watch::{Commit, Cursor, Event, ScopedCursor, Start, Subject};
+pub use kv_watch::{Commit, Cursor, Event, Start, Subject};
 
 use crate::{Client, ClientError};
 
@@ -138,8 +138,8 @@ impl Watch {
         self.0.next().await
     }
 
-    /// Ties a cursor of this watch to its cluster and subject. Store the result, and pass it to [`Start::Resume`].
-    pub fn scoped(&self, cursor: Cursor) -> ScopedCursor {
+    /// Ties a cursor to the cluster and subject of this watch, like those of its events.
+    pub fn scoped(&self, cursor: Cursor) -> Cursor {
         self.0.scoped(cursor)
     }
 

@@ -15,7 +15,7 @@ pub struct Hold(catalog::Hold<Client>);
 impl Client {
     /// Keeps every snapshot that begins after this call readable, in all keyspaces and beyond their retention periods.
     ///
-    /// Overwritten values occupy disk space until the hold ends. Requires format version 1.
+    /// Overwritten values occupy disk space until the hold ends.
     ///
     /// # Errors
     /// Fails if the cluster is unavailable or its format version is too old. No key is changed.

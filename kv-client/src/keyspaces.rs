@@ -79,7 +79,7 @@ impl Client {
 
     /// Drops a keyspace and all its keys. Returns whether every shard applied the change before the deadline.
     ///
-    /// From format version 2, [`Client::undrop_keyspace`] can recover it during its retention period.
+    /// [`Client::undrop_keyspace`] can recover it during its retention period.
     ///
     /// # Errors
     /// Fails if there is no such keyspace. If [`ClientError::is_outcome_unknown`] is true, the change may have been

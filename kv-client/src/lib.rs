@@ -42,9 +42,6 @@ pub mod tls;
 
 #[doc(no_inline)]
 pub use bytes::Bytes;
-#[cfg(feature = "core")]
-#[doc(no_inline)]
-pub use kv_core;
 pub use kv_router::{CallError, InvalidEndpoint, parse_endpoints};
 pub use kv_types::eventual::{KeyspaceStatus, Token};
 pub use kv_types::id::{Address, KeyspaceId, NodeId, ShardId, Timestamp};

@@ -109,7 +109,7 @@ impl StoreError for ClientError {
         if let Self::Call { call, .. } = self { Some(call) } else { None }
     }
 
-    /// The error types are frozen, and only `AdminUnknown` says "may have taken effect, and is safe to repeat". If the
+    /// `AdminUnknown` says "may have taken effect, and is safe to repeat". If the
     /// cause persists, the repeated operation reports it.
     fn after_change(self) -> Self {
         match self {

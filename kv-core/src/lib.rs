@@ -2,14 +2,14 @@
 //!
 //! All decisions are made here, without any I/O: no files, sockets, clocks, threads or ambient
 //! randomness (`no_std` makes the compiler enforce this). A driver feeds inputs and the time into a
-//! [`Node`](node::Node) or a client [`Router`](client::Router), and carries out their outputs.
+//! [`Node`](node::Node) or a client [`Router`](kv_router::Router), and carries out their outputs.
 //! `kv-node` and `kv-client` are drivers on tokio, `kv-sim` is one on a simulated world; all three
 //! run this same code.
 //!
 //! This crate holds the node and Raft. The types, the wire and the state machine are those of
-//! [`kv_types`], and [`client`] is [`kv_router`]; all of them have a path here, too.
+//! [`kv_types`], and the client is [`kv_router`].
 //!
-//! Start reading at [`node`], then [`raft`], [`machine`], [`client`] and [`wire`].
+//! Start reading at [`node`], then [`raft`], [`kv_types::machine`] and [`kv_types::wire`].
 
 #![no_std]
 #![warn(clippy::wildcard_enum_match_arm)]
@@ -26,10 +26,3 @@ pub mod observe;
 pub mod oracle;
 pub mod raft;
 pub mod tables;
-
-pub use kv_router as client;
-pub use kv_types::{
-    access, availability, cluster, cluster_time, codec, connection, etcd, eventual, feed, id,
-    index, keyspace, lease, level, machine, marks, meeting, mutants, op, read, revision, ring, rng,
-    runs, storage, time, txn, values, wire, zones,
-};

@@ -44,7 +44,7 @@
 //!
 //! Catching up takes twice as long as the outage, and meanwhile users see the wrong time. So from level 4 on, a raise
 //! also carries the time on which a majority of the voters' clocks agree, and may *step* over the outage.
-//! [`cluster_time`](crate::cluster_time) has the rules. The interval of such a raise starts after the step, so order
+//! [`cluster_time`](kv_types::cluster_time) has the rules. The interval of such a raise starts after the step, so order
 //! still rests on the bound alone.
 //!
 //! # When a timestamp may be issued
@@ -62,9 +62,9 @@ use core::time::Duration;
 pub use kv_types::oracle::{AHEAD, COUNT_MAX, Raise};
 use kv_types::oracle::{UNIX_MS_MAX, millis};
 
-use crate::id::{Term, Timestamp};
-use crate::revision;
-use crate::time::Instant;
+use kv_types::id::{Term, Timestamp};
+use kv_types::revision;
+use kv_types::time::Instant;
 
 /// [`AHEAD`] for the time in which the clock part is ahead of the clock. It is smaller, because each
 /// change of leaders moves the clock part further ahead by as much.

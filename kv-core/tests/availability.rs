@@ -2,12 +2,12 @@
 
 use std::collections::BTreeSet;
 
-use kv_core::availability::{
+use kv_types::availability::{
     QuorumRisk, Remedy, few_copies, lost_with, survives, would_lose_quorum,
 };
-use kv_core::cluster::{ClusterMap, ClusterRecord, Member, MemberState, MetaError, ShardEntry};
-use kv_core::id::{Address, ClusterId, Incarnation, NodeId, ShardId};
-use kv_core::machine::plan::Change;
+use kv_types::cluster::{ClusterMap, ClusterRecord, Member, MemberState, MetaError, ShardEntry};
+use kv_types::id::{Address, ClusterId, Incarnation, NodeId, ShardId};
+use kv_types::plan::Change;
 
 fn ids(text: &str) -> Vec<NodeId> {
     let id = |id: &str| NodeId(id.parse().expect("ids are numbers"));
@@ -60,7 +60,7 @@ fn map(nodes: u64, replica_count: u32) -> ClusterMap {
         state: MemberState::Active,
     };
     let members = (1..=nodes).map(member).collect();
-    kv_core::ring::initial_map(&ClusterRecord {
+    kv_types::ring::initial_map(&ClusterRecord {
         id: ClusterId(1),
         members,
         shard_count: 1,

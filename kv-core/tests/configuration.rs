@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use kv_core::id::{Epoch, NodeId};
 use kv_core::raft::{ChangeError, Configuration, VoteResult};
+use kv_types::id::{Epoch, NodeId};
 
 /// The nodes whose bits are set.
 fn nodes(bits: u32) -> BTreeSet<NodeId> {

@@ -4,15 +4,16 @@ use std::collections::BTreeMap;
 use std::convert::Infallible;
 
 use bytes::Bytes;
-use kv_core::codec;
-use kv_core::etcd::{self, Applied, Failure, Op, Put, Retention, Step, Write};
-use kv_core::id::{KeyspaceId, LogId, RequestId, SessionId, Timestamp};
-use kv_core::keyspace::KeyspaceChange;
-use kv_core::level::FormatLevel;
-use kv_core::machine::{Command, Machine, Newest, ReadView, StoredPage};
-use kv_core::op::{Key, KeyRange, PageLimit, WriteOp, WriteResult};
-use kv_core::storage::Outcome;
-use kv_core::values::{Datum, Output};
+use kv_types::codec;
+use kv_types::etcd::{self, Applied, Failure, Op, Put, Retention, Step, Write};
+use kv_types::id::{KeyspaceId, LogId, RequestId, SessionId, Timestamp};
+use kv_types::keyspace::KeyspaceChange;
+use kv_types::level::FormatLevel;
+use kv_types::machine::{Command, Machine, ReadView, StoredPage};
+use kv_types::op::{Key, KeyRange, PageLimit, WriteOp, WriteResult};
+use kv_types::read::Newest;
+use kv_types::storage::Outcome;
+use kv_types::values::{Datum, Output};
 
 const HOUR_MS: u64 = 3_600_000;
 

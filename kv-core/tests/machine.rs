@@ -3,18 +3,18 @@
 use std::collections::BTreeMap;
 use std::convert::Infallible;
 
-use kv_core::cluster::{ClusterRecord, Member, MemberState};
-use kv_core::id::{
-    Address, ClusterId, Epoch, Incarnation, LogId, LogIndex, NodeId, RequestId, SessionId, ShardId,
-    Timestamp,
-};
-use kv_core::machine::{
-    Command, Machine, MetaCommand, Newest, RESULTS_PER_SESSION_MAX, ReadView,
-    SESSIONS_PER_SHARD_MAX, StoredPage, configuration_in,
-};
-use kv_core::op::{Expect, Key, KeyRange, PageLimit, Value, WriteOp, WriteResult};
 use kv_core::raft::Configuration;
-use kv_core::storage::{Entry, Outcome};
+use kv_types::cluster::{ClusterRecord, Member, MemberState};
+use kv_types::id::{
+    Address, ClusterId, Epoch, Incarnation, LogId, LogIndex, NodeId, RESULTS_PER_SESSION_MAX,
+    RequestId, SessionId, ShardId, Timestamp,
+};
+use kv_types::machine::{
+    Command, Machine, MetaCommand, ReadView, SESSIONS_PER_SHARD_MAX, StoredPage, configuration_in,
+};
+use kv_types::op::{Expect, Key, KeyRange, PageLimit, Value, WriteOp, WriteResult};
+use kv_types::read::Newest;
+use kv_types::storage::{Entry, Outcome};
 use proptest::prelude::*;
 
 #[derive(Clone, Default)]

@@ -1,21 +1,22 @@
 //! The meta group's machine: members come and go, and shards move, in random histories.
 //!
 //! A tiny executor stands for the shards' leaders. Each has a map of its own that may be old, takes
-//! its shard one step further where the rules of [`kv_core::cluster`] let it, and its reports arrive
+//! its shard one step further where the rules of [`kv_types::cluster`] let it, and its reports arrive
 //! late, more than once and out of order.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
 
-use kv_core::cluster::{
+use kv_core::raft::Configuration;
+use kv_types::cluster::{
     ClusterMap, ClusterRecord, MEMBERS_MAX, Member, MemberState, MetaError, REMOVED_MAX, ShardEntry,
 };
-use kv_core::id::{Address, ClusterId, Epoch, Incarnation, NodeId, ShardId, Timestamp};
-use kv_core::machine::plan::{Change, MOVES_MAX, Move, plan};
-use kv_core::machine::{Command, Machine, MetaCommand, Newest, ReadView, StoredPage};
-use kv_core::op::{Key, KeyRange, PageLimit};
-use kv_core::raft::Configuration;
-use kv_core::storage::{Entry, Outcome};
+use kv_types::id::{Address, ClusterId, Epoch, Incarnation, NodeId, ShardId, Timestamp};
+use kv_types::machine::{Command, Machine, MetaCommand, ReadView, StoredPage};
+use kv_types::op::{Key, KeyRange, PageLimit};
+use kv_types::plan::{Change, MOVES_MAX, Move, plan};
+use kv_types::read::Newest;
+use kv_types::storage::{Entry, Outcome};
 use proptest::prelude::*;
 
 struct Nothing;

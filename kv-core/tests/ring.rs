@@ -3,9 +3,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use kv_core::id::{NodeId, ShardId};
-use kv_core::ring::{Leadership, Move, moves, place, rebalance, spread_leaders};
-use kv_core::rng::Rng;
+use kv_types::id::{NodeId, ShardId};
+use kv_types::ring::{Leadership, Move, moves, place, rebalance, spread_leaders};
+use kv_types::rng::Rng;
 
 type Placement = Vec<(ShardId, Vec<NodeId>)>;
 

@@ -1,13 +1,14 @@
 //! Chunks of snapshots: what is sent comes back, and what was never sent does no harm.
 
 use bytes::Bytes;
-use kv_core::codec;
-use kv_core::id::{LogId, ShardId, Timestamp};
-use kv_core::machine::{
-    CHUNK_BYTES_MAX, ChunkContent, ChunkRefusal, HISTORY_BYTES_MAX, History, Machine, RowsBuilder,
+use kv_types::codec;
+use kv_types::id::{LogId, ShardId, Timestamp};
+use kv_types::machine::Machine;
+use kv_types::storage::SnapshotId;
+use kv_types::wire::snapshot::{
+    CHUNK_BYTES_MAX, ChunkContent, ChunkRefusal, HISTORY_BYTES_MAX, History, RowsBuilder,
     SnapshotChunk,
 };
-use kv_core::storage::SnapshotId;
 use proptest::prelude::*;
 
 const ID: SnapshotId = SnapshotId { shard: ShardId(3), last: LogId::new(4, 9), nonce: 77 };

@@ -4,11 +4,12 @@
 use std::collections::BTreeMap;
 use std::convert::Infallible;
 
-use kv_core::id::{LogId, RequestId, SessionId, ShardId, Timestamp};
-use kv_core::machine::{Command, Machine, Newest, ReadView, SESSIONS_PER_SHARD_MAX, StoredPage};
-use kv_core::op::{Key, KeyRange, PageLimit, Value, WriteOp};
-use kv_core::storage::{Entry, Outcome};
-use kv_core::txn::{Decided, Decision, Part, Prepared, TxnId, TxnOutcome, TxnWrite};
+use kv_types::id::{LogId, RequestId, SessionId, ShardId, Timestamp};
+use kv_types::machine::{Command, Machine, ReadView, SESSIONS_PER_SHARD_MAX, StoredPage};
+use kv_types::op::{Key, KeyRange, PageLimit, Value, WriteOp};
+use kv_types::read::Newest;
+use kv_types::storage::{Entry, Outcome};
+use kv_types::txn::{Decided, Decision, Part, Prepared, TxnId, TxnOutcome, TxnWrite};
 use proptest::prelude::*;
 
 const ANCHOR: ShardId = ShardId(9);
@@ -423,7 +424,7 @@ proptest! {
     #[test]
     fn equal_logs_make_equal_machines(steps in proptest::collection::vec(step(), 0..60)) {
         let (mut one, mut other) = (Shard::default(), Machine::new());
-        let mut copy = kv_core::machine::Transactions::default();
+        let mut copy = kv_types::machine::Transactions::default();
         let mut view = View::default();
         for step in &steps {
             let command = stamped(step, &one);

@@ -5,17 +5,18 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
 
 use bytes::Bytes;
-use kv_core::id::{KeyspaceId, LogId, RequestId, SessionId, Timestamp};
-use kv_core::index::{Build, SchemaChange, Shape, Source};
-use kv_core::keyspace::{Catalog, HOLD_MS, Hold, KeyspaceChange};
-use kv_core::level::FormatLevel;
-use kv_core::machine::{
-    Command, Machine, Newest, ReadView, StoredPage, decode_value, encode_value, unknown_value,
+use kv_types::id::{KeyspaceId, LogId, RequestId, SessionId, Timestamp};
+use kv_types::index::{Build, SchemaChange, Shape, Source};
+use kv_types::keyspace::{Catalog, HOLD_MS, Hold, KeyspaceChange};
+use kv_types::level::FormatLevel;
+use kv_types::machine::{
+    Command, Machine, ReadView, StoredPage, decode_value, encode_value, unknown_value,
 };
-use kv_core::op::{Key, KeyRange, PageLimit, Value, WriteOp, WriteResult};
-use kv_core::rng::Rng;
-use kv_core::storage::Outcome;
-use kv_core::values::{
+use kv_types::op::{Key, KeyRange, PageLimit, Value, WriteOp, WriteResult};
+use kv_types::read::Newest;
+use kv_types::rng::Rng;
+use kv_types::storage::Outcome;
+use kv_types::values::{
     End, ErrorKind, Expiry, HashOp, KeyOp, ListOp, Moment, Number, Only, Op, Output, SetOp,
     SortedOp, StringOp, When,
 };

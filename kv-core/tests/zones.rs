@@ -2,9 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use kv_core::id::{NodeId, ShardId};
-use kv_core::ring::{moves, place, rebalance_zones};
-use kv_core::rng::Rng;
+use kv_types::id::{NodeId, ShardId};
+use kv_types::ring::{moves, place, rebalance_zones};
+use kv_types::rng::Rng;
 
 type Placement = Vec<(ShardId, Vec<NodeId>)>;
 const ZONES: [&str; 5] = ["a", "b", "c", "d", "e"];

@@ -17,7 +17,7 @@ pub(crate) fn carry_out() -> Result<ExitCode, NodeError> {
         _ => observe::logging::LogArgs::default().start("warn")?,
     }
     abort_on_panic();
-    if kv_core::mutants::compiled_in() {
+    if kv_types::mutants::compiled_in() {
         return Err(NodeError::Mutants);
     }
     open_files::raise();

@@ -14,9 +14,9 @@ use std::time::Duration;
 use kv_client::Client;
 use kv_client::feeds::Feed;
 use kv_client::links::SharedPin;
-use kv_core::id::Address;
 use kv_core::node::Status;
-use kv_core::wire::{ClientReply, ClientRequest, Hello, ReplyFrame, RequestFrame};
+use kv_types::id::Address;
+use kv_types::wire::{ClientReply, ClientRequest, Hello, ReplyFrame, RequestFrame};
 use tokio::sync::{mpsc, watch};
 use tokio::time::{sleep, timeout};
 

@@ -13,10 +13,10 @@ use std::time::{Duration, Instant};
 
 use kv_storage::doctor::{self, DoctorError, Finding, GroupReport, Part, Probe, Report};
 use kv_storage::vfs::{OsVfs, Vfs};
+use kv_types::id::ShardId;
 
 use crate::config::args::DoctorArgs;
 use crate::error::{ExitCode, NodeError};
-use kv_core::id::ShardId;
 
 /// Above this a sync is so slow that elections and clients notice: a quarter of a heartbeat.
 const SYNC_SLOW: Duration = Duration::from_millis(25);

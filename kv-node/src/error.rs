@@ -4,14 +4,14 @@ use std::error::Error;
 use std::io;
 use std::path::PathBuf;
 
-use kv_core::id::NodeId;
 use kv_core::node::ConfigErrors;
-use kv_core::storage::StorageDamage;
-use kv_core::wire::Refusal;
 use kv_storage::OpenError;
 use kv_storage::doctor::DoctorError;
 use kv_storage::identity::IdentityError;
 use kv_storage::log::RecoveryError;
+use kv_types::id::NodeId;
+use kv_types::storage::StorageDamage;
+use kv_types::wire::Refusal;
 
 /// Exit codes. The numbers are the same in all programs of the project.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

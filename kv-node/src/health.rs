@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use kv_client::dial;
 use kv_client::tls::{Stream, provider};
-use kv_core::id::Address;
+use kv_types::id::Address;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::{ClientConfig, DigitallySignedStruct, SignatureScheme};

@@ -13,15 +13,15 @@ use std::path::Path;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use kv_client::access::{digest_of, new_token};
-use kv_core::cluster::Identity;
-use kv_core::id::{Address, Incarnation, NodeId, ShardId, Timestamp};
-use kv_core::ring;
-use kv_core::wire::{
-    ClientReply, ClientRequest, Frame, HelloReply, LocalIdentity, Refusal, ReplyFrame,
-};
 use kv_storage::salvage::Salvage;
 use kv_storage::vfs::{OsVfs, Vfs as _};
 use kv_storage::{OpenError, OpenOptions};
+use kv_types::cluster::Identity;
+use kv_types::id::{Address, Incarnation, NodeId, ShardId, Timestamp};
+use kv_types::ring;
+use kv_types::wire::{
+    ClientReply, ClientRequest, Frame, HelloReply, LocalIdentity, Refusal, ReplyFrame,
+};
 use tokio::net::TcpStream;
 
 use crate::config::args::SalvageArgs;

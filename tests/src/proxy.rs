@@ -10,7 +10,7 @@ use std::sync::{Arc, OnceLock, Weak, mpsc};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use kv_core::wire::{Frame, FrameReader};
+use kv_types::wire::{Frame, FrameReader};
 
 const CHUNK_BYTES: usize = 256 * 1024;
 /// The chunks in flight in one direction, beyond which the sender gets backpressure.

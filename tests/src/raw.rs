@@ -3,7 +3,7 @@
 use std::io::{ErrorKind, Read as _, Write as _};
 use std::net::{Shutdown, TcpStream};
 
-use kv_core::wire::{
+use kv_types::wire::{
     self, ClientReply, ClientRequest, Frame, FrameReader, Hello, HelloReply, RequestFrame,
 };
 

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use kv_check::{EventKind, History, MicroOp, Model, Observed, Process};
 use kv_client::blocking::Client;
-use kv_core::op::Value;
+use kv_types::op::Value;
 
 /// Operations of some clients, in the order of real time.
 #[derive(Debug)]

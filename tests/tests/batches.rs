@@ -7,11 +7,11 @@ use std::thread;
 use std::time::Duration;
 
 use kv_client::{ClientError, Compare, Op, TxnResult, WriteBatch};
-use kv_core::id::ShardId;
-use kv_core::op::{Key, Value};
-use kv_core::ring;
 use kv_tests::cluster::Cluster;
 use kv_tests::run::Printed;
+use kv_types::id::ShardId;
+use kv_types::op::{Key, Value};
+use kv_types::ring;
 
 #[test]
 fn a_batch_takes_effect_on_all_shards_at_one_version() {
@@ -100,7 +100,7 @@ fn conditions_choose_the_branch_at_one_moment() {
 /// Moves the owner of a pair of keys on, if nobody else has.
 async fn count_up(client: kv_client::Client) -> Result<(), ClientError> {
     loop {
-        let number = |found: Option<kv_core::op::Found>| -> u64 {
+        let number = |found: Option<kv_types::op::Found>| -> u64 {
             let Some(Value::String(bytes)) = found.map(|found| found.value) else { return 0 };
             str::from_utf8(&bytes).unwrap().parse().unwrap()
         };

@@ -11,9 +11,9 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread;
 
 use kv_client::blocking::Client;
-use kv_core::op::Value;
 use kv_tests::cluster::Cluster;
 use kv_tests::{scaled, wait};
+use kv_types::op::Value;
 
 /// Writers at a time: enough that appends share a sync.
 const WRITER_COUNT: usize = 16;

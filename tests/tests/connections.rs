@@ -9,14 +9,14 @@ use std::thread;
 use std::time::Duration;
 
 use kv_client::blocking::Client;
-use kv_core::id::{Incarnation, NodeId};
-use kv_core::wire::{
-    self, ClientReply, Frame, Hello, HelloRefusal, HelloReply, PeerFrame, PeerHello,
-};
 use kv_tests::cluster::Cluster;
 use kv_tests::process::after;
 use kv_tests::raw::{Raw, client_hello};
 use kv_tests::wait;
+use kv_types::id::{Incarnation, NodeId};
+use kv_types::wire::{
+    self, ClientReply, Frame, Hello, HelloRefusal, HelloReply, PeerFrame, PeerHello,
+};
 use rustix::process::{Resource, getrlimit};
 
 use crate::admin::Admin as _;

@@ -7,11 +7,11 @@ use std::time::Duration;
 
 use kv_client::access::Options;
 use kv_client::{ClientError, Consistency};
-use kv_core::client::CallError;
-use kv_core::id::Timestamp;
-use kv_core::op::{Found, Value};
-use kv_core::wire::Refusal;
+use kv_router::CallError;
 use kv_tests::cluster::Cluster;
+use kv_types::id::Timestamp;
+use kv_types::op::{Found, Value};
+use kv_types::wire::Refusal;
 
 fn text(found: Option<Found>) -> Option<String> {
     let Value::String(bytes) = found?.value;

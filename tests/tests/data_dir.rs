@@ -141,7 +141,7 @@ fn a_damaged_node_says_so_counts_for_nothing_and_is_repaired_by_the_others() {
     cluster.kill(0);
     for number in 0..20 {
         let found = client.get(format!("k{number}")).unwrap().unwrap();
-        assert_eq!(found.value, kv_core::op::Value::string(format!("v{number}")));
+        assert_eq!(found.value, kv_types::op::Value::string(format!("v{number}")));
         client.put(format!("k{number}"), "new").unwrap();
     }
 }

@@ -8,12 +8,12 @@ use std::time::Duration;
 
 use kv_client::Status;
 use kv_client::blocking::Client;
-use kv_core::level::FormatLevel;
 use kv_tests::cluster::Cluster;
 use kv_tests::hosts::Hosts;
 use kv_tests::process::{Process, with_mount};
 use kv_tests::run::{Printed, Run};
 use kv_tests::{build, ports, wait};
+use kv_types::level::FormatLevel;
 
 /// The command line of every node: the first three are the founders.
 fn start(cluster: &mut Cluster, at: usize) {
@@ -348,7 +348,7 @@ fn a_lost_disk_replaces_the_member_that_last_ran_at_its_address() {
     start(&mut cluster, 1);
     wait::until("n4 replaces n3", || {
         let active =
-            members().into_iter().filter(|it| it.state == kv_core::cluster::MemberState::Active);
+            members().into_iter().filter(|it| it.state == kv_types::cluster::MemberState::Active);
         active.map(|member| member.id.0).eq([1, 2, 4]).then_some(())
     });
 }

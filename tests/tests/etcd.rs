@@ -140,7 +140,7 @@ fn a_header_written_through_another_api_affects_no_other_key() {
     let lease: i64 = number(&post(&address, "lease/grant", &json!({ "TTL": 900 }))["ID"]);
     let client = cluster.client().keyspace("etcd").unwrap();
     let stored =
-        kv_core::revision::Header { create_revision: 1_000, write_count: 2, lease }.encode(b"v");
+        kv_types::revision::Header { create_revision: 1_000, write_count: 2, lease }.encode(b"v");
 
     // An import keeps the revisions of a new store small.
     cluster.client().put("{e}a", stored.clone()).unwrap();
@@ -164,7 +164,7 @@ fn a_header_written_through_another_api_affects_no_other_key() {
 
     // A store that is used only for locks is often empty.
     post(&address, "kv/deleterange", &json!({ "key": "AA==", "range_end": "AA==" }));
-    let huge = kv_core::revision::Header { create_revision: 1 << 50, write_count: 1, lease: 0 };
+    let huge = kv_types::revision::Header { create_revision: 1 << 50, write_count: 1, lease: 0 };
     client.put("{e}a", huge.encode(b"v")).unwrap();
     assert_eq!(number(&range()["header"]["revision"]), 6);
     // As the `kv migrate` of 0.4.0 does. New keys must queue behind the copied one at once.

@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use kv_client::blocking::Client;
 use kv_client::{ClientError, Status};
-use kv_core::id::ClusterId;
 use kv_tests::cluster::Cluster;
 use kv_tests::wait;
+use kv_types::id::ClusterId;
 
 use crate::graceful::meta_leader;
 use crate::http::api::Api;

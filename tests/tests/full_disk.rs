@@ -6,11 +6,11 @@
 
 use std::time::Duration;
 
-use kv_core::id::ShardId;
 use kv_core::node::Status;
-use kv_core::ring;
 use kv_tests::cluster::Cluster;
 use kv_tests::wait;
+use kv_types::id::ShardId;
+use kv_types::ring;
 
 const NODE_COUNT: usize = 3;
 const SHARD_COUNT: u32 = 16;
@@ -44,7 +44,7 @@ fn wait_until_recovered(cluster: &Cluster, at: usize) {
 fn key_of(shard: ShardId) -> String {
     let mut keys = (0..).map(|number| format!("key-{number}"));
     let is_there = |key: &String| {
-        ring::shard_of(&kv_core::op::Key::new(key.clone().into_bytes()), SHARD_COUNT) == shard
+        ring::shard_of(&kv_types::op::Key::new(key.clone().into_bytes()), SHARD_COUNT) == shard
     };
     keys.find(is_there).unwrap()
 }

@@ -6,10 +6,10 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use kv_client::blocking::Client;
-use kv_core::id::LogIndex;
 use kv_core::node::ShardStatus;
 use kv_tests::cluster::{Builder, Cluster};
 use kv_tests::wait;
+use kv_types::id::LogIndex;
 
 use crate::graceful::{request, response};
 

@@ -11,11 +11,11 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::thread;
 
 use kv_client::blocking::Client;
-use kv_core::cluster::ClusterMap;
-use kv_core::op::Value;
 use kv_tests::cluster::Cluster;
 use kv_tests::run::Printed;
 use kv_tests::{scaled, wait};
+use kv_types::cluster::ClusterMap;
+use kv_types::op::Value;
 use serde_json::{Value as Json, json};
 
 /// Clients that read and write at a time.

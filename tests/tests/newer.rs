@@ -9,17 +9,17 @@ use std::net::TcpListener;
 use std::thread;
 
 use kv_client::blocking::Client;
-use kv_core::cluster::{ClusterRecord, Member, MemberState};
-use kv_core::codec;
-use kv_core::id::{Address, ClusterId, Incarnation, NodeId};
-use kv_core::ring::initial_map;
-use kv_core::wire::{
-    self, ClientReply, ClientRequest, Frame, FrameReader, Hello, LocalIdentity, MapView, PeerFrame,
-    PeerHello, PeerMessage, Refusal, ReplyFrame, RequestFrame, TxnMessage,
-};
 use kv_tests::cluster::Cluster;
 use kv_tests::raw::client_hello;
 use kv_tests::wait;
+use kv_types::cluster::{ClusterRecord, Member, MemberState};
+use kv_types::codec;
+use kv_types::id::{Address, ClusterId, Incarnation, NodeId};
+use kv_types::ring::initial_map;
+use kv_types::wire::{
+    self, ClientReply, ClientRequest, Frame, FrameReader, Hello, LocalIdentity, MapView, PeerFrame,
+    PeerHello, PeerMessage, Refusal, ReplyFrame, RequestFrame, TxnMessage,
+};
 
 /// A number that no variant has.
 const NEW: u8 = 200;

@@ -7,13 +7,13 @@ use std::fs;
 use std::path::Path;
 use std::sync::Arc;
 
-use kv_core::id::{Incarnation, NodeId};
-use kv_core::op::Value;
 use kv_storage::lsm::TreeOptions;
 use kv_storage::vfs::OsVfs;
 use kv_storage::{OpenOptions, Opened};
 use kv_tests::cluster::Cluster;
 use kv_tests::process::after;
+use kv_types::id::{Incarnation, NodeId};
+use kv_types::op::Value;
 
 /// How many files the process may have open.
 const LIMIT: usize = 64;

@@ -4,15 +4,15 @@
 //! makes room for what a header announces). After every case the node must still serve, and the
 //! case must have been counted. The tests of the listener itself have more cases.
 
-use kv_core::id::{ClusterId, Incarnation, NodeId};
-use kv_core::op::Value;
-use kv_core::wire::{
-    self, ClientRequest, FRAME_BODY_BYTES_MAX, Frame, Hello, HelloRefusal, HelloReply, PeerFrame,
-    PeerHello, RequestFrame,
-};
 use kv_tests::cluster::Cluster;
 use kv_tests::raw::{Raw, client_hello};
 use kv_tests::wait;
+use kv_types::id::{ClusterId, Incarnation, NodeId};
+use kv_types::op::Value;
+use kv_types::wire::{
+    self, ClientRequest, FRAME_BODY_BYTES_MAX, Frame, Hello, HelloRefusal, HelloReply, PeerFrame,
+    PeerHello, RequestFrame,
+};
 
 use crate::admin::Admin as _;
 

@@ -5,11 +5,11 @@
 
 use std::time::Duration;
 
-use kv_core::op::Key;
-use kv_core::ring::shard_of;
-use kv_core::wire::{self, ClientReply, ClientRequest, Frame, Refusal, ReplyFrame, RequestFrame};
 use kv_tests::cluster::Cluster;
 use kv_tests::raw::client_hello;
+use kv_types::op::Key;
+use kv_types::ring::shard_of;
+use kv_types::wire::{self, ClientReply, ClientRequest, Frame, Refusal, ReplyFrame, RequestFrame};
 
 use crate::admin::Admin as _;
 

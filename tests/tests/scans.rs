@@ -10,11 +10,11 @@ use std::thread;
 
 use kv_client::ClientError;
 use kv_client::blocking::{Client, Snapshot};
-use kv_core::client::CallError;
-use kv_core::id::Timestamp;
-use kv_core::op::{KeyRange, PageLimit, Row, Value};
-use kv_core::wire::Refusal;
+use kv_router::CallError;
 use kv_tests::cluster::Cluster;
+use kv_types::id::Timestamp;
+use kv_types::op::{KeyRange, PageLimit, Row, Value};
+use kv_types::wire::Refusal;
 use serde_json::json;
 
 /// All rows of a range, in pages of so many.

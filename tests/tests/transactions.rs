@@ -11,10 +11,10 @@ use std::time::Duration;
 
 use kv_client::blocking::Transaction;
 use kv_client::{ClientError, Transaction as AsyncTransaction, WriteBatch};
-use kv_core::op::{Found, Key, KeyRange, PageLimit, Value};
-use kv_core::ring;
 use kv_tests::cluster::Cluster;
 use kv_tests::run::Run;
+use kv_types::op::{Found, Key, KeyRange, PageLimit, Value};
+use kv_types::ring;
 use serde_json::json;
 
 use crate::admin::Admin as _;

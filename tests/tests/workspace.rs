@@ -66,8 +66,7 @@ fn crates_depend_on_each_other_as_designed_and_not_otherwise() {
     }
     for (users, forbidden) in FORBIDDEN {
         for user in users {
-            // The default feature of the client re-exports kv-core.
-            let tree = variants(&["--package", user, "--no-default-features"]);
+            let tree = variants(&["--package", user]);
             let built: Vec<&str> =
                 tree.iter().filter_map(|(_, used)| used.split(' ').next()).collect();
             assert!(built.contains(&"kv-features"), "the tree of {user} is understood");
@@ -161,11 +160,7 @@ fn nobody_but_the_simulator_can_turn_the_planted_bugs_on() {
             ["kv-types", "kv-core", "kv-storage", "kv-sim"].contains(&name(&package).as_str());
         assert!(!holds || allowed, "{} has a feature `mutants`", name(&package));
         let default = features["default"].as_array().cloned().unwrap_or_default();
-        assert!(
-            default.iter().all(|feature| feature == "core"),
-            "{} turns on {default:?} by default",
-            name(&package)
-        );
+        assert!(default.is_empty(), "{} turns on {default:?} by default", name(&package));
     }
 }
 

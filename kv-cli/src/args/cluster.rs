@@ -2,7 +2,7 @@
 
 use clap::{Args as ClapArgs, Subcommand};
 use kv_types::id::{NodeId, ShardId};
-use kv_types::machine::plan::Change;
+use kv_types::plan::Change;
 
 /// A command about the cluster.
 #[derive(Debug, Subcommand)]

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use clap::{ArgGroup, Args, Subcommand};
 use kv_client::Timestamp;
-use kv_client::feeds::ScopedCursor;
+use kv_client::feeds::Cursor;
 use kv_client::leases::LeaseId;
 
 use super::many::timestamp;
@@ -51,7 +51,7 @@ pub(crate) struct WatchArgs {
     pub(crate) after: Option<Timestamp>,
     /// Resume after a cursor printed by --output json.
     #[arg(long)]
-    pub(crate) cursor: Option<ScopedCursor>,
+    pub(crate) cursor: Option<Cursor>,
     /// Print a snapshot of the current keys before streaming changes.
     #[arg(long)]
     pub(crate) snapshot: bool,

@@ -6,7 +6,7 @@ use tokio::runtime::Handle;
 
 use super::{Client, within};
 use crate::ClientError;
-use crate::feeds::{Cursor, Event, Feed, ScopedCursor, Start, Subject};
+use crate::feeds::{Cursor, Event, Feed, Start, Subject};
 
 /// Blocking version of [`feeds::Watch`](crate::feeds::Watch): an iterator over the changes of some keys.
 ///
@@ -60,7 +60,7 @@ impl Watch {
     }
 
     /// See [`feeds::Watch::scoped`](crate::feeds::Watch::scoped).
-    pub fn scoped(&self, cursor: Cursor) -> ScopedCursor {
+    pub fn scoped(&self, cursor: Cursor) -> Cursor {
         self.watch.scoped(cursor)
     }
 

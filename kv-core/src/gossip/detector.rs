@@ -27,8 +27,9 @@ use alloc::collections::VecDeque;
 use core::f64::consts::{LN_10, PI, SQRT_2};
 use core::time::Duration;
 
+use kv_types::time::Instant;
+
 use super::GossipConfig;
-use crate::time::Instant;
 
 /// The largest phi that is returned: finite, and far above any useful threshold.
 pub const PHI_MAX: f64 = 1_000.0;

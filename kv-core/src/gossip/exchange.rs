@@ -14,15 +14,15 @@ use alloc::vec::Vec;
 use core::cmp::Reverse;
 use core::time::Duration;
 
+use kv_types::codec::encoded_bytes;
 use kv_types::gossip::{
     Delta, Digest, Entry, GossipMessage, MESSAGE_BYTES_MAX, MemberState, Update, Want,
 };
+use kv_types::id::{Address, Generation, NodeId, RecordVersion};
+use kv_types::time::Instant;
 
 use super::member::{Change, Member, Record};
 use super::{Gossip, MEMBERS_MAX, NEWS_PEERS, News, Output, To};
-use crate::codec::encoded_bytes;
-use crate::id::{Address, Generation, NodeId, RecordVersion};
-use crate::time::Instant;
 
 /// Room for tags and lengths around the parts of a message.
 const ENVELOPE_BYTES: usize = 32;

@@ -19,11 +19,11 @@
 use alloc::vec::Vec;
 
 use kv_types::gossip::{Delta, Endpoint, Entry, Load, MemberState, Release, ShardLead, Value};
+use kv_types::id::RecordVersion;
+use kv_types::time::Instant;
 
 use super::To;
 use super::detector::{Criteria, Detector};
-use crate::id::RecordVersion;
-use crate::time::Instant;
 
 /// A value with the version of its last change.
 #[derive(Clone, Debug)]

@@ -78,11 +78,11 @@ pub use kv_types::gossip::{
     MESSAGE_BYTES_MAX, MemberState, Release, SOFTWARE_BYTES_MAX, ShardLead, Update, Value, Want,
 };
 
-use crate::id::{Address, Generation, Heartbeat, Incarnation, NodeId, RecordVersion, ShardId};
-use crate::rng::Rng;
 use crate::tables::SortedMap;
-use crate::time::Instant;
 use detector::Criteria;
+use kv_types::id::{Address, Generation, Heartbeat, Incarnation, NodeId, RecordVersion, ShardId};
+use kv_types::rng::Rng;
+use kv_types::time::Instant;
 use member::{Member, Record};
 
 /// The most members that are known at a time; further ones are ignored.

@@ -2,9 +2,10 @@
 
 use alloc::vec::Vec;
 
+use kv_types::time::Instant;
+use kv_types::txn::Age;
+
 use super::LockMode;
-use crate::time::Instant;
-use crate::txn::Age;
 
 /// Position of a claim among all claims that conflict with it: each waits for those before it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -56,10 +56,10 @@ use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 use core::fmt::Debug;
 
-use crate::op::{Key, KeyRange};
-use crate::time::Instant;
-use crate::txn::Age;
 pub use kv_types::locks::{LockMode, Target};
+use kv_types::op::{Key, KeyRange};
+use kv_types::time::Instant;
+use kv_types::txn::Age;
 use line::{Claim, Line, Place, Rank};
 
 /// The most claims that may wait for one key. It is generous, because a rejected claim waits at its client, where

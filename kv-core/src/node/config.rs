@@ -4,10 +4,11 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use core::time::Duration;
 
-use crate::cluster::SHARD_COUNT_MAX;
+use kv_types::cluster::SHARD_COUNT_MAX;
+use kv_types::id::{Address, NodeId};
+use kv_types::level::FormatLevel;
+
 use crate::gossip::{GossipConfig, GossipConfigError};
-use crate::id::{Address, NodeId};
-use crate::level::FormatLevel;
 use crate::raft::{LeaseConfig, Limits, Timings};
 
 /// The configuration of a node. `cluster_name`, `peers`, `shard_count` and `replica_count` must be

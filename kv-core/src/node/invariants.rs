@@ -8,6 +8,9 @@ use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 use core::mem;
 
+use kv_types::id::ShardId;
+use kv_types::wire::Lead;
+
 use super::Node;
 use super::contact::silence;
 use super::members::gossip;
@@ -15,9 +18,7 @@ use super::shared::deferral::Deferral;
 use super::shared::phase::Phase;
 use super::shared::replica::{Replica, Reported};
 use super::txn::upkeep;
-use crate::id::ShardId;
 use crate::tables::ShardSet;
-use crate::wire::Lead;
 
 /// The shards that a check looks at; none stands for all, also those without a replica.
 #[derive(Clone, Copy)]
@@ -57,7 +58,7 @@ impl Node {
     }
 
     fn check(&self, scope: Scope<'_>) {
-        if crate::mutants::is_any_active() {
+        if kv_types::mutants::is_any_active() {
             return;
         }
         let is_running = matches!(self.core.phase, Phase::Running);
@@ -206,12 +207,12 @@ mod tests {
     use core::time::Duration;
 
     use super::*;
-    use crate::cluster::{ClusterRecord, Identity, Member, MemberState};
-    use crate::id::{Address, ClusterId, Incarnation, NodeId};
-    use crate::level::FormatLevel;
     use crate::node::{NodeConfig, Start};
-    use crate::storage::Recovered;
-    use crate::time::Instant;
+    use kv_types::cluster::{ClusterRecord, Identity, Member, MemberState};
+    use kv_types::id::{Address, ClusterId, Incarnation, NodeId};
+    use kv_types::level::FormatLevel;
+    use kv_types::storage::Recovered;
+    use kv_types::time::Instant;
 
     const SHARD: ShardId = ShardId(1);
 

@@ -5,18 +5,19 @@ use alloc::string::String;
 use alloc::sync::Arc;
 use core::time::Duration;
 
-use crate::access::Access;
-use crate::cluster::ClusterMap;
-use crate::cluster_time::TimeProblem;
+use kv_types::access::Access;
+use kv_types::cluster::ClusterMap;
+use kv_types::cluster_time::TimeProblem;
+use kv_types::id::{Address, LogId, LogIndex, NodeId, RequestHandle, ShardId, Term, Timestamp};
+use kv_types::level::FormatLevel;
+use kv_types::runs::Runs;
+use kv_types::storage::{StorageDamage, StorageReply, StorageRequest};
+use kv_types::time::Instant;
+use kv_types::wire::{ClientReply, ClientRequest, Context, Load, PeerFrame};
+
 use crate::gossip::MemberState;
-use crate::id::{Address, LogId, LogIndex, NodeId, RequestHandle, ShardId, Term, Timestamp};
-use crate::level::FormatLevel;
 use crate::observe::{Histogram, Host};
 use crate::raft::{Contradiction, Role};
-use crate::runs::Runs;
-use crate::storage::{StorageDamage, StorageReply, StorageRequest};
-use crate::time::Instant;
-use crate::wire::{ClientReply, ClientRequest, Context, Load, PeerFrame};
 
 /// The start of a process of a node.
 #[derive(Clone, Copy, Debug)]
@@ -33,10 +34,26 @@ pub struct Start {
 
 /// Anything that reaches a node, in a [step](super::Node::step).
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub enum Arrival {
-    /// A frame, an answer of the store, a timeout and the like.
-    Input(Input),
+    /// The time of [`Node::poll_timeout`](super::Node::poll_timeout) has come. Early and
+    /// superfluous timeouts do no harm.
+    Timeout,
+    /// A frame from a peer.
+    Receive(PeerFrame),
+    /// An answer of the store.
+    Stored(StorageReply),
+    /// The map that a member of some cluster sent to the driver. The driver asks for it as a client
+    /// does while the node hears from no other: all nodes may have moved, or this one may have no
+    /// place in the cluster any longer.
+    Found(ClusterMap),
+    /// The connection to a peer broke or was restored. This hint only saves time; a wrong one does
+    /// no harm.
+    Link {
+        /// The peer.
+        peer: NodeId,
+        /// The state of the connection.
+        state: LinkState,
+    },
     /// A request from a client. One that is too late, or too unimportant for a busy node, is refused.
     Request {
         /// A number chosen by the driver, unique in the life of this node. It is repeated in [`Output::Reply`], which
@@ -52,7 +69,7 @@ pub enum Arrival {
     /// The wall clock at the time of the step, as the time since 1970 (UTC). It should come every few seconds, because
     /// clocks are corrected and machines are suspended. Jumps do no harm: timestamps follow at a limited speed.
     WallClock(Duration),
-    /// The [runs](crate::runs) of the data directory, which must be durable, and the place at which its log was opened.
+    /// The [runs](kv_types::runs) of the data directory, which must be durable, and the place at which its log was opened.
     /// They make the node tell its directory from copies, and must come before the first output is taken.
     Runs(Box<Runs>, u64),
     /// The users and roles in the node's file: before the first request, and after each write of
@@ -69,43 +86,6 @@ pub enum Arrival {
     Stopping,
     /// The zone that the node is configured with. It overrides one that an operator has set.
     Zone(String),
-}
-
-impl From<Input> for Arrival {
-    fn from(input: Input) -> Self {
-        Self::Input(input)
-    }
-}
-
-/// The kinds of [`Arrival`] that the first release knew. Its programs match on them, so no more can be added.
-#[derive(Clone, Debug)]
-pub enum Input {
-    /// The time of [`Node::poll_timeout`](super::Node::poll_timeout) has come. Early and
-    /// superfluous timeouts do no harm.
-    Timeout,
-    /// A frame from a peer.
-    Receive(PeerFrame),
-    /// A request from a client, without a context.
-    Request {
-        /// As in [`Arrival::Request`].
-        handle: RequestHandle,
-        /// The request.
-        body: ClientRequest,
-    },
-    /// An answer of the store.
-    Stored(StorageReply),
-    /// The map that a member of some cluster sent to the driver. The driver asks for it as a client
-    /// does while the node hears from no other: all nodes may have moved, or this one may have no
-    /// place in the cluster any longer.
-    Found(ClusterMap),
-    /// The connection to a peer broke or was restored. This hint only saves time; a wrong one does
-    /// no harm.
-    Link {
-        /// The peer.
-        peer: NodeId,
-        /// The state of the connection.
-        state: LinkState,
-    },
 }
 
 /// The state of the connection to a peer.
@@ -230,7 +210,7 @@ pub enum Event {
     /// The cluster knows another incarnation of this node because its disk was wiped, or was formed
     /// without the node. The node stays out.
     WipedNode,
-    /// The data directory is a [stale copy](crate::runs). The node stays out.
+    /// The data directory is a [stale copy](kv_types::runs). The node stays out.
     Stale {
         /// The member that has heard from a newer one.
         by: NodeId,

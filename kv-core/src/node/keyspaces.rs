@@ -16,15 +16,16 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::time::Duration;
 
+use kv_types::id::{NodeId, RequestHandle, RequestId, ShardId};
+use kv_types::keyspace::{Catalog, Keyspace, KeyspaceChange, Keyspaces, Setting, Usage};
+use kv_types::machine::Command;
+use kv_types::time::Instant;
+use kv_types::wire::{KeyspaceMessage, PeerMessage, Refusal};
+
 use super::shared::Core;
 use super::shared::waiting::Hold;
 use super::{Event, Output};
-use crate::id::{NodeId, RequestHandle, RequestId, ShardId};
-use crate::keyspace::{Catalog, Keyspace, KeyspaceChange, Keyspaces, Setting, Usage};
-use crate::machine::Command;
 use crate::tables::SortedMap;
-use crate::time::Instant;
-use crate::wire::{KeyspaceMessage, PeerMessage, Refusal};
 
 /// The interval between two reports while all shards follow the catalog.
 const REPORT_PAUSE: Duration = Duration::from_secs(1);

@@ -31,7 +31,6 @@ mod io;
 mod keyspaces;
 mod members;
 mod reads;
-mod released;
 mod repair;
 mod replication;
 mod rights;
@@ -48,14 +47,15 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::mem;
 
-use crate::access::{Access, Act, Caller};
-use crate::cluster::{ClusterMap, Identity};
-use crate::level::FormatLevel;
+use kv_types::access::{Access, Act, Caller};
+use kv_types::cluster::{ClusterMap, Identity};
+use kv_types::level::FormatLevel;
+use kv_types::runs::Runs;
+use kv_types::storage::Recovered;
+use kv_types::time::Instant;
+use kv_types::wire::ClientRequest;
+
 use crate::observe::Stage;
-use crate::runs::Runs;
-use crate::storage::Recovered;
-use crate::time::Instant;
-use crate::wire::ClientRequest;
 use blocking::Blocking;
 use contact::{confirm, silence};
 use deadlocks::Deadlocks;
@@ -82,7 +82,7 @@ use txn::Transactions;
 
 pub use crate::raft::{LeaseConfig, Limits, Timings};
 pub use config::{ConfigError, ConfigErrors, NodeConfig};
-pub use io::{Arrival, Budget, Event, IgnoreReason, Input, LinkState, Output, Start, TimerReason};
+pub use io::{Arrival, Budget, Event, IgnoreReason, LinkState, Output, Start, TimerReason};
 pub use kv_types::availability::REACHABLE_WITHIN;
 pub use kv_types::status::{PeerStatus, ShardStatus, Status};
 
@@ -163,7 +163,7 @@ impl Node {
             None if node.core.identity.cluster.is_some() => node.start_replicas(recovered.groups),
             None => {}
         }
-        node.step(start.now, [Input::Timeout.into()]);
+        node.step(start.now, [Arrival::Timeout]);
         mark!(Started);
         Ok(node)
     }
@@ -190,7 +190,6 @@ impl Node {
 
     fn on_arrival(&mut self, arrival: Arrival) {
         match arrival {
-            Arrival::Input(input) => self.on_input(input),
             Arrival::Request { handle, body, context, waited } => {
                 let body: ClientRequest = body.normalized();
                 if self.core.admit((handle, &body), &context, waited) {
@@ -211,22 +210,14 @@ impl Node {
             Arrival::ReplyTimes(times) => {
                 self.core.recorder.current.stages[Stage::Reply as usize].add(&times)
             }
-        }
-    }
-
-    fn on_input(&mut self, input: Input) {
-        match input {
-            Input::Request { handle, body } => {
-                self.on_request((handle, Caller::ANONYMOUS), body.normalized())
+            arrival if matches!(self.core.phase, Phase::Suspect(_)) => {
+                self.on_arrival_while_suspect(arrival)
             }
-            input if matches!(self.core.phase, Phase::Suspect(_)) => {
-                self.on_input_while_suspect(input)
-            }
-            Input::Timeout => self.on_timeout(),
-            Input::Receive(frame) => self.on_frame(frame),
-            Input::Stored(reply) => self.on_stored(reply),
-            Input::Found(map) => self.on_found(map),
-            Input::Link { peer, state } => confirm::on_link(&mut self.core, peer, state),
+            Arrival::Timeout => self.on_timeout(),
+            Arrival::Receive(frame) => self.on_frame(frame),
+            Arrival::Stored(reply) => self.on_stored(reply),
+            Arrival::Found(map) => self.on_found(map),
+            Arrival::Link { peer, state } => confirm::on_link(&mut self.core, peer, state),
         }
     }
 
@@ -257,7 +248,7 @@ impl Node {
         self.copies.stamp(&self.core, frame)
     }
 
-    /// The time of the next call with [`Input::Timeout`]. After a drain it is later than the last
+    /// The time of the next call with [`Arrival::Timeout`]. After a drain it is later than the last
     /// `now`.
     pub fn poll_timeout(&self) -> Option<(Instant, TimerReason)> {
         // Drivers ask after every step, so the timers are compared as they come, without a list.
@@ -333,7 +324,7 @@ impl Node {
     }
 
     /// The newest zones that the node knows.
-    pub fn zones(&self) -> &crate::zones::Zones {
+    pub fn zones(&self) -> &kv_types::zones::Zones {
         self.core.zones()
     }
 

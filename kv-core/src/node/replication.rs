@@ -9,14 +9,15 @@
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 
+use kv_types::id::{AppendId, LogId, ShardId};
+use kv_types::storage::StorageRequest;
+use kv_types::wire::PeerMessage;
+
 use super::Output;
 use super::shared::Core;
 use super::shared::deferral::Deferrals;
-use crate::id::{AppendId, LogId, ShardId};
 use crate::observe::Stage;
-use crate::storage::StorageRequest;
 use crate::tables::ShardSet;
-use crate::wire::PeerMessage;
 
 /// Limit on the entries in one apply: as much as an executor does in one go between two heartbeats.
 const APPLY_BYTES_MAX: usize = 1024 * 1024;

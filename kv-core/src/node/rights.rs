@@ -1,4 +1,4 @@
-//! The node's copy of the [users and roles](crate::access), and the check of every request against it.
+//! The node's copy of the [users and roles](kv_types::access), and the check of every request against it.
 //!
 //! The meta leader takes each version from its replica, and asks the members at every heartbeat until all have stored
 //! it; only then is a revocation done. A member that answers with an older one is sent the copy. A node that has none
@@ -12,17 +12,20 @@ use alloc::string::{String, ToString as _};
 use alloc::sync::Arc;
 use core::ops::Range;
 
-use super::shared::Core;
-use crate::access::{
+use kv_types::access::{
     Access, AccessChange, AccessView, Act, Caller, Extras, Login, Meters, Right, User,
 };
-use crate::codec;
-use crate::id::{NodeId, RequestHandle, ShardId};
-use crate::keyspace::KeyspaceChange;
-use crate::op::{Key, WriteResult};
+use kv_types::codec;
+use kv_types::id::{NodeId, RequestHandle, ShardId};
+use kv_types::keyspace::KeyspaceChange;
+use kv_types::op::{Key, WriteResult};
+use kv_types::time::Instant;
+use kv_types::wire::{
+    AccessMessage, ClientReply, ClientRequest, PeerMessage, Refusal, RefusalClass,
+};
+
+use super::shared::Core;
 use crate::tables::SortedMap;
-use crate::time::Instant;
-use crate::wire::{AccessMessage, ClientReply, ClientRequest, PeerMessage, Refusal, RefusalClass};
 
 /// The rights as a node knows them.
 #[derive(Debug)]

@@ -10,14 +10,15 @@ use alloc::collections::BTreeMap;
 use alloc::sync::Arc;
 use core::time::Duration;
 
+use kv_types::id::{KeyspaceId, NodeId, ShardId, Term};
+use kv_types::index::{Index, Schema, SchemaView};
+use kv_types::machine::Command;
+use kv_types::time::Instant;
+use kv_types::wire::{PeerMessage, SchemaMessage, ShardSchema};
+
 use super::shared::Core;
 use super::shared::waiting::Hold;
-use crate::id::{KeyspaceId, NodeId, ShardId, Term};
-use crate::index::{Index, Schema, SchemaView};
-use crate::machine::Command;
 use crate::tables::SortedMap;
-use crate::time::Instant;
-use crate::wire::{PeerMessage, SchemaMessage, ShardSchema};
 
 /// The interval between two reports while nothing is under way.
 const REPORT_PAUSE: Duration = Duration::from_secs(1);

@@ -1,4 +1,4 @@
-//! The times at which the leader of a shard proposes a sweep ([`machine`](crate::machine)).
+//! The times at which the leader of a shard proposes a sweep ([`machine`](kv_types::machine)).
 //!
 //! A sweep gets its timestamp like a write. The node's own clock only decides when to ask: a sweep
 //! that comes too early removes nothing, and one that comes late keeps space for longer. All shards of
@@ -10,12 +10,13 @@
 
 use core::time::Duration;
 
+use kv_types::id::ShardId;
+use kv_types::machine::EtcdSummary;
+use kv_types::time::Instant;
+
 use super::shared::Core;
 use super::shared::waiting::{AwaitingTimestamp, Hold, ReplyTo, Work};
-use crate::id::ShardId;
-use crate::machine::EtcdSummary;
 use crate::tables::SortedMap;
-use crate::time::Instant;
 
 /// The time from one sweep to the next in the store of a node, over all of its replicas.
 const PAUSE: Duration = Duration::from_micros(3_600);

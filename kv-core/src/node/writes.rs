@@ -15,19 +15,20 @@ use alloc::boxed::Box;
 use core::mem;
 use core::time::Duration;
 
+use kv_types::id::{KeyspaceId, RequestId, ShardId, Timestamp};
+use kv_types::op::{Key, WriteOp};
+use kv_types::time::Instant;
+use kv_types::txn::Age;
+use kv_types::values::Moment;
+use kv_types::wire::{ClientReply, Refusal};
+
 use super::shared::Core;
 use super::shared::locking::{Locking, Owner};
 use super::shared::proposals::{may_end_wait, refused};
 use super::shared::replica::Replica;
 use super::shared::stamps::Asked;
 use super::shared::waiting::{AwaitingTimestamp, Hold, PendingWrite, ReplyTo, Work};
-use crate::id::{KeyspaceId, RequestId, ShardId, Timestamp};
 use crate::locks::{Acquire, LockMode, Target};
-use crate::op::{Key, WriteOp};
-use crate::time::Instant;
-use crate::txn::Age;
-use crate::values::Moment;
-use crate::wire::{ClientReply, Refusal};
 
 /// The most that one entry advances the clock of etcd leases. A longer pause means that the leader could not propose
 /// anything, so nobody could renew a lease either.

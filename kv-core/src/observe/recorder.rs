@@ -8,13 +8,14 @@ use core::cmp::Reverse;
 use core::mem;
 use core::time::Duration;
 
+use kv_types::id::{LogIndex, RequestHandle, ShardId};
+use kv_types::time::Instant;
+
 use super::stopwatch::{Obstacle, Stopwatch};
 use super::{
     Ending, HotLock, RECENT_SECONDS, Second, SlowOperation, Span, Stage, Totals, shown_key,
 };
-use crate::id::{LogIndex, RequestHandle, ShardId};
 use crate::tables::SerialMap;
-use crate::time::Instant;
 
 const SECOND: Duration = Duration::from_secs(1);
 /// The length of the history.

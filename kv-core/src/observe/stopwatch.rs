@@ -4,11 +4,12 @@ use alloc::boxed::Box;
 use alloc::vec::Vec;
 use core::time::Duration;
 
+use kv_types::id::ShardId;
+use kv_types::op::Key;
+use kv_types::time::Instant;
+use kv_types::txn::TxnId;
+
 use super::{Operation, Stage, TraceParent};
-use crate::id::ShardId;
-use crate::op::Key;
-use crate::time::Instant;
-use crate::txn::TxnId;
 
 /// A lock for which a request waits.
 #[derive(Clone, Debug)]

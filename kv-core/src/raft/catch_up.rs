@@ -6,10 +6,11 @@
 
 use core::time::Duration;
 
+use kv_types::id::LogIndex;
+use kv_types::time::Instant;
+
 use super::progress::Mode;
 use super::{Group, State};
-use crate::id::LogIndex;
-use crate::time::Instant;
 
 const NEVER: Instant = Instant::from_nanos(u64::MAX);
 

@@ -14,14 +14,14 @@
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 
+use kv_types::id::{LogIndex, NodeId};
+use kv_types::machine::{self, Command};
+use kv_types::storage::Entry;
+use kv_types::time::Instant;
 use smallvec::SmallVec;
 
 use super::progress::{Mode, Progress};
 use super::{ChangeError, Configuration, Group, State};
-use crate::id::{LogIndex, NodeId};
-use crate::machine::{self, Command};
-use crate::storage::Entry;
-use crate::time::Instant;
 
 /// The number of entries that a node may lack when it becomes a voter: it gets them within a round
 /// trip or two.

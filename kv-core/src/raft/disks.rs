@@ -29,10 +29,11 @@
 
 use alloc::collections::BTreeSet;
 
+use kv_types::id::{LogId, LogIndex, NodeId};
+use kv_types::time::Instant;
+
 use super::progress::{PATIENCE_HEARTBEATS, Progress};
 use super::{Group, State};
-use crate::id::{LogId, LogIndex, NodeId};
-use crate::time::Instant;
 
 /// Time for which a follower takes all entries once a majority needed it, in longest election
 /// timeouts.

@@ -3,13 +3,14 @@
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 
+use kv_types::id::{LogId, LogIndex, NodeId, Term};
+use kv_types::machine::Command;
+use kv_types::time::Instant;
+use kv_types::wire::{RaftMessage, VoteKind};
+
 use super::catch_up::Lag;
 use super::progress::Progress;
 use super::{Contradiction, Group, Leadership, State, TERM_MAX, VoteResult};
-use crate::id::{LogId, LogIndex, NodeId, Term};
-use crate::machine::Command;
-use crate::time::Instant;
-use crate::wire::{RaftMessage, VoteKind};
 
 /// The number of campaigns that follow each other quickly after the connection to the leader broke,
 /// or when another node can be reached again. They are enough to get over a split vote or a voter
@@ -310,7 +311,7 @@ impl Group {
         // entry is one too, unless the group is new or has data of an old release, whose level it then raises.
         let mut command = Command::Level(self.config.level);
         planted!(TermKeepsOldLevel, command = Command::Noop);
-        planted!(TermRaisesTooFar, command = Command::Level(crate::level::FormatLevel::NEWEST));
+        planted!(TermRaisesTooFar, command = Command::Level(kv_types::level::FormatLevel::NEWEST));
         let first = self.append_as_leader(now, command.encode().into());
         assert_eq!(first.index, next, "a term starts with that entry");
         mark!(Elected);

@@ -1,7 +1,8 @@
 //! Checks of what the types of a group promise.
 
+use kv_types::storage::HardState;
+
 use super::{Group, Leadership, State};
-use crate::storage::HardState;
 
 impl Group {
     /// Checks the promises of the group's types between two steps of its node.

@@ -5,9 +5,10 @@
 //! follower that has missed the last commit does not count for that majority, so a slow or dead one delays
 //! writes only until the next batch.
 
+use kv_types::id::NodeId;
+
 use super::progress::Mode;
 use super::{Group, State};
-use crate::id::NodeId;
 
 impl Group {
     /// As leader: lets the lazy followers have all entries so far, and later ones only after the next

@@ -13,10 +13,9 @@ use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 
 use bytes::Bytes;
+use kv_types::id::{AppendId, LogId, LogIndex, Term};
+use kv_types::storage::Entry;
 use smallvec::SmallVec;
-
-use crate::id::{AppendId, LogId, LogIndex, Term};
-use crate::storage::Entry;
 
 /// The log of a replica behind its floor. The effects of the entries up to the floor are part of
 /// the applied state.
@@ -198,12 +197,6 @@ impl Log {
         if let Some(from) = self.unsaved_from.take() {
             self.in_flight.push((append, from));
         }
-    }
-
-    /// The writes on their way to the disk that begin with an entry up to `index`.
-    pub(super) fn writes_up_to(&self, index: LogIndex) -> impl Iterator<Item = AppendId> {
-        let writes = self.in_flight.iter().filter(move |(_, first)| *first <= index);
-        writes.map(|(append, _)| *append)
     }
 
     /// `append` is durable, and `written` was the last entry in it.

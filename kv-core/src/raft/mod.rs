@@ -98,15 +98,15 @@ use core::time::Duration;
 
 use bytes::Bytes;
 use kv_types::group::quorum;
+use kv_types::id::{AppendId, LogId, LogIndex, NodeId, ShardId, Term};
+use kv_types::level::FormatLevel;
+use kv_types::rng::Rng;
+use kv_types::storage::{Entry, GroupWrite, HardState, RecoveredGroup};
+use kv_types::time::Instant;
+use kv_types::wire::{RaftMessage, VoteKind};
 use smallvec::SmallVec;
 
-use crate::id::{AppendId, LogId, LogIndex, NodeId, ShardId, Term};
-use crate::level::FormatLevel;
-use crate::rng::Rng;
-use crate::storage::{Entry, GroupWrite, HardState, RecoveredGroup};
 use crate::tables::InlineMap;
-use crate::time::Instant;
-use crate::wire::{RaftMessage, VoteKind};
 use catch_up::Lag;
 use changes::Configurations;
 use disks::Disks;
@@ -281,8 +281,6 @@ pub struct Group {
     contradictions: Vec<(NodeId, Contradiction)>,
 }
 
-impl crate::tables::Prefetch for Group {}
-
 impl Group {
     /// Creates a replica from the state that its store recovered: a follower that waits for a
     /// leader.
@@ -424,13 +422,6 @@ impl Group {
     /// The last entry that is durable here.
     pub fn persisted_index(&self) -> LogIndex {
         self.log.persisted()
-    }
-
-    /// As leader: the unfinished writes that hold a committed entry. Other nodes made that entry
-    /// durable first.
-    pub fn overtaken_writes(&self) -> impl Iterator<Item = AppendId> {
-        let is_leader = matches!(self.state, State::Leader(_));
-        self.log.writes_up_to(self.hard_state.commit).filter(move |_| is_leader)
     }
 
     /// The last entry that was handed out to be applied.

@@ -1,12 +1,12 @@
-//! Steps of planted bugs ([`mutants`](crate::mutants)); no product runs any of this.
+//! Steps of planted bugs ([`mutants`](kv_types::mutants)); no product runs any of this.
 
 use alloc::collections::BTreeSet;
 
 use bytes::Bytes;
+use kv_types::id::{LogId, LogIndex, NodeId, Term};
+use kv_types::time::Instant;
 
 use super::{Group, State};
-use crate::id::{LogId, LogIndex, NodeId, Term};
-use crate::time::Instant;
 
 impl Group {
     /// `PreVotesKept`: the pre-votes of this replica.

@@ -5,10 +5,9 @@
 //! is *probed* with empty appends until one matches. If the log no longer holds the entries that
 //! the follower needs, it gets a *snapshot*, and nothing else until that has arrived.
 
+use kv_types::id::LogIndex;
+use kv_types::time::Instant;
 use smallvec::SmallVec;
-
-use crate::id::LogIndex;
-use crate::time::Instant;
 
 /// Limit on the appends on their way to one follower: enough to hide a round trip. While the window
 /// is full, entries gather into larger appends.

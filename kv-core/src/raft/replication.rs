@@ -4,12 +4,12 @@ use alloc::vec::Vec;
 use core::time::Duration;
 
 use bytes::Bytes;
+use kv_types::id::{LogId, LogIndex, NodeId, Term};
+use kv_types::time::Instant;
+use kv_types::wire::{RaftMessage, Standing};
 
 use super::progress::{LeaderCommit, Mode, Progress};
 use super::{Contradiction, Envelope, Group, State};
-use crate::id::{LogId, LogIndex, NodeId, Term};
-use crate::time::Instant;
-use crate::wire::{RaftMessage, Standing};
 
 /// Payload bytes of one append, unless a single entry is larger.
 pub(super) const APPEND_BYTES_MAX: usize = 256 * 1024;

@@ -11,12 +11,13 @@
 
 use alloc::vec::Vec;
 
+use kv_types::id::{LogId, LogIndex, NodeId, Term};
+use kv_types::time::Instant;
+use kv_types::wire::RaftMessage;
+
 use super::catch_up::Lag;
 use super::progress::Mode;
 use super::{Configuration, Group, State};
-use crate::id::{LogId, LogIndex, NodeId, Term};
-use crate::time::Instant;
-use crate::wire::RaftMessage;
 
 impl Group {
     /// As leader: returns whether any member needs a snapshot, even one that does not answer.

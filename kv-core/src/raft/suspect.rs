@@ -47,15 +47,16 @@
 //!
 //! **What this leaves out:** using the legible part of a damaged log.
 //!
-//! [`HardState::life`]: crate::storage::HardState::life
-//! [`HardState::quarantine`]: crate::storage::HardState::quarantine
+//! [`HardState::life`]: kv_types::storage::HardState::life
+//! [`HardState::quarantine`]: kv_types::storage::HardState::quarantine
+
+use kv_types::id::{LogIndex, NodeId, Term};
+use kv_types::machine::Command;
+use kv_types::time::Instant;
+use kv_types::wire::{RaftMessage, Standing};
 
 use super::progress::Progress;
 use super::{Envelope, Group, State};
-use crate::id::{LogIndex, NodeId, Term};
-use crate::machine::Command;
-use crate::time::Instant;
-use crate::wire::{RaftMessage, Standing};
 
 impl Group {
     /// Returns whether this replica may have forgotten votes or acknowledgements.

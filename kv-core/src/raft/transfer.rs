@@ -7,10 +7,11 @@
 
 use core::cmp::Reverse;
 
+use kv_types::id::{NodeId, Term};
+use kv_types::time::Instant;
+use kv_types::wire::RaftMessage;
+
 use super::{Envelope, Group, State};
-use crate::id::{NodeId, Term};
-use crate::time::Instant;
-use crate::wire::RaftMessage;
 
 /// A leadership that is being handed over.
 #[derive(Clone, Copy, Debug)]

@@ -2,8 +2,8 @@
 
 use core::iter;
 
-use crate::cluster::SHARD_COUNT_MAX;
-use crate::id::ShardId;
+use kv_types::cluster::SHARD_COUNT_MAX;
+use kv_types::id::ShardId;
 
 /// The meta group has a bit, too.
 const WORD_COUNT: usize = (SHARD_COUNT_MAX as usize + 1).div_ceil(64);

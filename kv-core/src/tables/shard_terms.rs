@@ -2,8 +2,9 @@
 
 use alloc::vec::Vec;
 
+use kv_types::id::{ShardId, Term};
+
 use super::ShardSet;
-use crate::id::{ShardId, Term};
 
 /// Terms, each at the place of its shard. An id that no cluster can have is never part of it.
 ///

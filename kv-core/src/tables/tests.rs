@@ -3,10 +3,11 @@
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 
+use kv_types::cluster::SHARD_COUNT_MAX;
+use kv_types::id::{ShardId, Term};
+use kv_types::rng::Rng;
+
 use super::*;
-use crate::cluster::SHARD_COUNT_MAX;
-use crate::id::{ShardId, Term};
-use crate::rng::Rng;
 
 /// Ids at the ends of words and of the tables, and beyond.
 const IDS: [u32; 10] = [0, 1, 63, 64, 65, 500, 1_023, SHARD_COUNT_MAX, 1_025, u32::MAX];

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use kv_core::gossip::{Entry, GossipMessage, MemberState, Update};
-use kv_core::id::{Generation, NodeId};
+use kv_types::id::{Generation, NodeId};
 
 use super::network::Network;
 

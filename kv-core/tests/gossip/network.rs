@@ -4,15 +4,15 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
 use std::time::Duration;
 
-use kv_core::codec;
 use kv_core::gossip::{
     Gossip, GossipConfig, GossipMessage, Introduction, Load, MESSAGE_BYTES_MAX, MemberState,
     Output, Release,
 };
-use kv_core::id::{Address, ClusterId, Generation, Incarnation, NodeId};
-use kv_core::rng::Rng;
-use kv_core::time::Instant;
-use kv_core::wire::{FRAME_HEADER_BYTES, PeerFrame};
+use kv_types::codec;
+use kv_types::id::{Address, ClusterId, Generation, Incarnation, NodeId};
+use kv_types::rng::Rng;
+use kv_types::time::Instant;
+use kv_types::wire::{FRAME_HEADER_BYTES, PeerFrame};
 
 /// The one address that every node knows at its start: that of node 1.
 pub(crate) const SEED_ADDRESS: &str = "10.0.0.1:7400";

@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
-use kv_core::codec;
 use kv_core::gossip::{
     Delta, Digest, Endpoint, Entry, Gossip, GossipConfig, GossipMessage, MESSAGE_BYTES_MAX,
     MemberState, Output, To, Update, Value,
 };
-use kv_core::id::{Address, Generation, Heartbeat, Incarnation, NodeId, RecordVersion};
-use kv_core::time::Instant;
+use kv_types::codec;
+use kv_types::id::{Address, Generation, Heartbeat, Incarnation, NodeId, RecordVersion};
+use kv_types::time::Instant;
 
 use super::network::introduction;
 

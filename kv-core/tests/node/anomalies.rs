@@ -24,9 +24,9 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use kv_core::client::{Answer, Call, CallError, CallId, TxnHandle, TxnOp};
-use kv_core::op::{Key, KeyRange, Page, PageLimit, Row, Value};
-use kv_core::txn::AbortReason;
+use kv_router::{Answer, Call, CallError, CallId, TxnHandle, TxnOp};
+use kv_types::op::{Key, KeyRange, Page, PageLimit, Row, Value};
+use kv_types::txn::AbortReason;
 
 use super::support::Cluster;
 use super::transactions::{Transactions, keys, value, write};

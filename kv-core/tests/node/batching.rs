@@ -5,9 +5,9 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use kv_core::id::{Epoch, NodeId, ShardId};
-use kv_core::op::Key;
-use kv_core::wire::{
+use kv_types::id::{Epoch, NodeId, ShardId};
+use kv_types::op::Key;
+use kv_types::wire::{
     AdminRequest, ClientReply, ClientRequest, PeerFrame, PeerMessage, RaftMessage, ReadLevel,
 };
 
@@ -81,7 +81,7 @@ fn many_shards_take_turns_to_tell_what_is_committed() {
 
 /// The shard of the tests' key among 128.
 fn shard() -> ShardId {
-    kv_core::ring::shard_of(&key_of_shard(), 128)
+    kv_types::ring::shard_of(&key_of_shard(), 128)
 }
 
 /// The leader of a shard that has just had two writes of `text`, and a follower with many replicas that knows of both

@@ -2,13 +2,14 @@
 
 use std::time::Duration;
 
-use super::support::{Cluster, SHARD, put_of_shard, write_of_shard};
-use kv_core::client::{Answer, Call, CallError};
-use kv_core::id::{NodeId, ShardId, Term};
-use kv_core::node::{Event, Input, LinkState};
-use kv_core::op::{Expect, Found, Key, Value, WriteOp, WriteResult};
+use kv_core::node::{Arrival, Event, LinkState};
 use kv_core::raft::Role;
-use kv_core::wire::{ClientReply, ClientRequest, PeerMessage, RaftMessage, Refusal};
+use kv_router::{Answer, Call, CallError};
+use kv_types::id::{NodeId, ShardId, Term};
+use kv_types::op::{Expect, Found, Key, Value, WriteOp, WriteResult};
+use kv_types::wire::{ClientReply, ClientRequest, PeerMessage, RaftMessage, Refusal};
+
+use super::support::{Cluster, SHARD, put_of_shard, write_of_shard};
 
 pub(crate) fn key(name: &str) -> Key {
     Key::new(name.as_bytes().to_vec())
@@ -106,7 +107,7 @@ fn restarted_follower_learns_the_commit_index_of_an_idle_leader() {
     let mut cluster = Cluster::new(3);
     write(&mut cluster, put("a", "1"));
     cluster.run(Duration::from_secs(1));
-    let shard = kv_core::ring::shard_of(&key("a"), 4);
+    let shard = kv_types::ring::shard_of(&key("a"), 4);
     let leader = cluster.leader(shard).unwrap();
     let follower = (1..=3).map(NodeId).find(|id| *id != leader).unwrap();
     let before = cluster.applied(follower, shard);
@@ -121,7 +122,7 @@ fn restarted_follower_learns_the_commit_index_of_an_idle_leader() {
 fn a_killed_leader_is_replaced() {
     let mut cluster = Cluster::new(3);
     write(&mut cluster, put("a", "1"));
-    let shard = kv_core::ring::shard_of(&key("a"), 4);
+    let shard = kv_types::ring::shard_of(&key("a"), 4);
     let leader = cluster.leader(shard).unwrap();
     cluster.stop(leader);
     write(&mut cluster, put("a", "2"));
@@ -151,7 +152,7 @@ fn leader_without_quorum_steps_down_and_its_clients_hear_it() {
 fn deposed_leader_lets_go_of_all_that_waits() {
     let mut cluster = Cluster::new(3);
     write(&mut cluster, put("a", "1"));
-    let leader = cluster.leader(kv_core::ring::shard_of(&key("a"), 4)).unwrap();
+    let leader = cluster.leader(kv_types::ring::shard_of(&key("a"), 4)).unwrap();
     for other in (1..=3).map(NodeId) {
         cluster.cut.extend([(leader, other), (other, leader)]);
     }
@@ -167,7 +168,7 @@ fn deposed_leader_lets_go_of_all_that_waits() {
 fn cut_off_follower_does_not_disturb_when_it_comes_back() {
     let mut cluster = Cluster::new(3);
     write(&mut cluster, put("a", "1"));
-    let shard = kv_core::ring::shard_of(&key("a"), 4);
+    let shard = kv_types::ring::shard_of(&key("a"), 4);
     let leader = cluster.leader(shard).unwrap();
     let follower = (1..=3).map(NodeId).find(|id| *id != leader).unwrap();
     let term = |cluster: &Cluster| {
@@ -206,10 +207,10 @@ fn wiped_node_stays_out_and_the_cluster_is_not_formed_again() {
 #[test]
 fn oversized_key_and_value_are_refused() {
     let mut cluster = Cluster::new(1);
-    let long = Key::new(vec![b'x'; kv_core::op::KEY_BYTES_MAX + 1]);
+    let long = Key::new(vec![b'x'; kv_types::op::KEY_BYTES_MAX + 1]);
     let refused = cluster.call(Call::Get { key: long });
     assert!(matches!(refused, Err(CallError::Refused(_))), "{refused:?}");
-    let large = Value::string(vec![0; kv_core::op::VALUE_BYTES_MAX + 1]);
+    let large = Value::string(vec![0; kv_types::op::VALUE_BYTES_MAX + 1]);
     let refused = cluster.call(Call::Write(WriteOp::Put { key: key("a"), value: large }));
     assert!(matches!(refused, Err(CallError::Refused(_))), "{refused:?}");
 }
@@ -231,7 +232,7 @@ fn a_leader_whose_process_ended_is_replaced_before_an_election_timeout() {
     let old = cluster.leader(SHARD).unwrap();
     cluster.stop(old);
     for id in followers(old) {
-        cluster.input(id, Input::Link { peer: old, state: LinkState::Down });
+        cluster.input(id, Arrival::Link { peer: old, state: LinkState::Down });
     }
     cluster.run(Duration::from_millis(500));
     let new = cluster.leader(SHARD).unwrap();
@@ -244,9 +245,9 @@ fn a_leader_that_is_connected_again_is_followed_at_once() {
     let mut cluster = Cluster::formed(3);
     let leader = cluster.leader(SHARD).unwrap();
     let follower = followers(leader)[0];
-    cluster.input(follower, Input::Link { peer: leader, state: LinkState::Down });
+    cluster.input(follower, Arrival::Link { peer: leader, state: LinkState::Down });
     assert_eq!(believed(&cluster, follower, SHARD), None);
-    cluster.input(leader, Input::Link { peer: follower, state: LinkState::Up });
+    cluster.input(leader, Arrival::Link { peer: follower, state: LinkState::Up });
     cluster.run(Duration::ZERO);
     assert_eq!(believed(&cluster, follower, SHARD), Some(leader));
 }
@@ -268,7 +269,7 @@ fn nodes_that_were_apart_elect_leaders_as_soon_as_they_are_connected() {
         assert_eq!(led(&cluster), 0);
         cluster.cut.clear();
         for (from, to) in &links {
-            cluster.input(*from, Input::Link { peer: *to, state: LinkState::Up });
+            cluster.input(*from, Arrival::Link { peer: *to, state: LinkState::Up });
         }
         cluster.run(Duration::from_millis(500));
         assert_eq!(led(&cluster), shards.len());
@@ -291,7 +292,7 @@ fn a_connection_that_broke_off_on_one_side_deposes_nobody() {
     let before = term(&cluster);
     let follower = followers(leader)[0];
     cluster.cut = vec![(leader, follower), (follower, leader)];
-    cluster.input(follower, Input::Link { peer: leader, state: LinkState::Down });
+    cluster.input(follower, Arrival::Link { peer: leader, state: LinkState::Down });
     cluster.run(Duration::from_secs(3));
     cluster.cut.clear();
     cluster.run(Duration::from_secs(3));
@@ -338,7 +339,7 @@ fn request_to_a_leader_of_a_single_step_is_refused() {
     let vote = |from: NodeId, term: Term, pre: bool, granted: bool, cluster: &Cluster| {
         let message = RaftMessage::VoteReply { term, pre, granted };
         let message = PeerMessage::Raft { shard: ShardId::META, message };
-        Input::Receive(super::frames::frame(cluster, from, one, message))
+        Arrival::Receive(super::frames::frame(cluster, from, one, message))
     };
     let granted = vote(other, before.next(), true, true, &cluster);
     cluster.input(one, granted);

@@ -5,11 +5,11 @@
 
 use std::time::Duration;
 
-use kv_core::client::{Answer, Call, CallError, TxnHandle, TxnOp, TxnOptions};
-use kv_core::id::{NodeId, ShardId};
-use kv_core::op::{KEY_BYTES_MAX, Key};
-use kv_core::txn::{AbortReason, Age};
-use kv_core::wire::{PeerMessage, Refusal};
+use kv_router::{Answer, Call, CallError, TxnHandle, TxnOp, TxnOptions};
+use kv_types::id::{NodeId, ShardId};
+use kv_types::op::{KEY_BYTES_MAX, Key};
+use kv_types::txn::{AbortReason, Age};
+use kv_types::wire::{PeerMessage, Refusal};
 
 use super::support::Cluster;
 use super::transactions::{Transactions as _, keys, lead, write};

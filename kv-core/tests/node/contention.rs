@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use kv_core::client::{Answer, Call, CallError, CallId, TxnHandle, TxnOp, TxnOptions};
-use kv_core::id::{NodeId, ShardId};
-use kv_core::op::Key;
-use kv_core::txn::{AbortReason, Age, TxnWrite};
-use kv_core::wire::{PeerMessage, TxnMessage};
+use kv_router::{Answer, Call, CallError, CallId, TxnHandle, TxnOp, TxnOptions};
+use kv_types::id::{NodeId, ShardId};
+use kv_types::op::Key;
+use kv_types::txn::{AbortReason, Age, TxnWrite};
+use kv_types::wire::{PeerMessage, TxnMessage};
 
 use super::support::Cluster;
 use super::transactions::{Transactions as _, keys, lead, value};

@@ -1,10 +1,10 @@
 //! A crash at a chosen moment: when a message is sent or taken, or a store does something.
 
-use kv_core::id::NodeId;
 use kv_core::node::Output;
-use kv_core::storage::StorageRequest;
-use kv_core::time::Instant;
-use kv_core::wire::{ClientReply, ClientRequest, PeerFrame};
+use kv_types::id::NodeId;
+use kv_types::storage::StorageRequest;
+use kv_types::time::Instant;
+use kv_types::wire::{ClientReply, ClientRequest, PeerFrame};
 
 /// Who crashes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
-use kv_core::client::{Answer, Call};
-use kv_core::id::{Epoch, LogIndex, NodeId, RequestHandle};
-use kv_core::node::{Event, Input};
-use kv_core::op::Value;
-use kv_core::storage::{ReadError, StorageDamage, StorageReply};
-use kv_core::wire::{ClientReply, ClientRequest, Refusal};
+use kv_core::node::{Arrival, Event};
+use kv_router::{Answer, Call};
+use kv_types::id::{Epoch, LogIndex, NodeId, RequestHandle};
+use kv_types::op::Value;
+use kv_types::storage::{ReadError, StorageDamage, StorageReply};
+use kv_types::wire::{ClientReply, ClientRequest, Refusal};
 
 use super::support::{Cluster, SHARD, key_of_shard, put_of_shard, write_of_shard};
 
@@ -87,16 +87,16 @@ fn check_answers(cluster: &Cluster, leader: NodeId, handles: &[RequestHandle]) {
 #[test]
 fn damaged_leader_answers_all_that_wait_exactly_once_and_the_others_take_over() {
     let (mut cluster, leader, handles) = busy_leader();
-    cluster.input(leader, Input::Stored(StorageReply::Damaged(damage())));
+    cluster.input(leader, Arrival::Stored(StorageReply::Damaged(damage())));
     check_answers(&cluster, leader, &handles[1..]);
     assert_eq!(cluster.replies.len(), handles.len() - 1, "the store still has a read");
-    cluster.input(leader, Input::Stored(StorageReply::Damaged(damage())));
+    cluster.input(leader, Arrival::Stored(StorageReply::Damaged(damage())));
     cluster.cut.clear();
     // Late answers of the store: appends, and the read. Its answer cannot be trusted any more.
     cluster.resume(leader);
     check_answers(&cluster, leader, &handles);
     cluster.flush(leader);
-    cluster.input(leader, Input::Stored(StorageReply::Space { is_full: true }));
+    cluster.input(leader, Arrival::Stored(StorageReply::Space { is_full: true }));
     check_suspect(&mut cluster, leader);
     assert!(cluster.call(put_of_shard("2")).is_ok());
     assert!(cluster.leader(SHARD).is_some_and(|other| other != leader));
@@ -107,7 +107,7 @@ fn damaged_leader_answers_all_that_wait_exactly_once_and_the_others_take_over() 
 fn read_that_meets_damage_makes_the_node_suspect_and_is_answered_like_the_rest() {
     let (mut cluster, leader, handles) = busy_leader();
     let result = Err(ReadError::Damaged(damage()));
-    cluster.input(leader, Input::Stored(StorageReply::Read { handle: handles[0], result }));
+    cluster.input(leader, Arrival::Stored(StorageReply::Read { handle: handles[0], result }));
     check_answers(&cluster, leader, &handles);
     cluster.cut.clear();
     check_suspect(&mut cluster, leader);
@@ -121,7 +121,7 @@ fn what_was_held_back_for_an_append_is_never_sent_by_a_damaged_node() {
     cluster.stalled.insert(follower);
     assert_eq!(cluster.call(put_of_shard("1")).err(), None, "two of three are enough");
     let stored = cluster.stored_log(follower, SHARD);
-    cluster.input(follower, Input::Stored(StorageReply::Damaged(damage())));
+    cluster.input(follower, Arrival::Stored(StorageReply::Damaged(damage())));
     let sent_before = cluster.sent.iter().filter(|frame| frame.from == follower).count();
     cluster.resume(follower);
     assert_ne!(cluster.stored_log(follower, SHARD), stored, "an append was acknowledged late");
@@ -143,7 +143,7 @@ fn log_of_a_group_with_a_suspect_node_is_kept_from_where_that_node_stopped() {
     let mut cluster = Cluster::formed(3);
     let leader = cluster.leader(SHARD).unwrap();
     let follower = (1..=3).map(NodeId).find(|id| *id != leader).unwrap();
-    cluster.input(follower, Input::Stored(StorageReply::Damaged(damage())));
+    cluster.input(follower, Arrival::Stored(StorageReply::Damaged(damage())));
     let (_, held) = cluster.stored_log(follower, SHARD);
     for at in 0..5 {
         assert!(cluster.call(put_of_shard(&at.to_string())).is_ok());

@@ -3,9 +3,9 @@
 
 use std::time::Duration;
 
-use kv_core::id::NodeId;
-use kv_core::node::{Event, Input};
-use kv_core::storage::{StorageDamage, StorageReply};
+use kv_core::node::{Arrival, Event};
+use kv_types::id::NodeId;
+use kv_types::storage::{StorageDamage, StorageReply};
 
 use super::support::{Cluster, put_of_shard, written};
 
@@ -14,7 +14,7 @@ fn decay() -> StorageDamage {
 }
 
 fn find_decay(cluster: &mut Cluster, node: NodeId) {
-    cluster.input(node, Input::Stored(StorageReply::Decayed(decay())));
+    cluster.input(node, Arrival::Stored(StorageReply::Decayed(decay())));
 }
 
 /// Whether a node has begun to be repaired.

@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
-use kv_core::client::{Call, CallError};
-use kv_core::id::{Epoch, LogId, LogIndex, NodeId, Term};
-use kv_core::machine::CHECKPOINT_ENTRIES;
-use kv_core::node::{Event, Input, TimerReason};
+use kv_core::node::{Arrival, Event, TimerReason};
 use kv_core::raft::Role;
-use kv_core::wire::{ClientReply, ClientRequest, PeerMessage, Refusal};
+use kv_router::{Call, CallError};
+use kv_types::id::{Epoch, LogId, LogIndex, NodeId, Term};
+use kv_types::machine::CHECKPOINT_ENTRIES;
+use kv_types::wire::{ClientReply, ClientRequest, PeerMessage, Refusal};
 
 use super::frames::frame;
 use super::support::{
@@ -190,7 +190,7 @@ fn verdict_about_another_index_or_of_another_node_accuses_nobody() {
         let majority = Some(hash);
         let message = PeerMessage::Diverged { shard: SHARD, term, index, majority };
         let frame = frame(cluster, from, node, message);
-        cluster.input(node, Input::Receive(frame));
+        cluster.input(node, Arrival::Receive(frame));
     };
     // Of an index that the replica has not told of, or not in this life of it.
     verdict(&mut cluster, leader, term, LogIndex(512), 7);

@@ -2,15 +2,15 @@
 
 use std::time::Duration;
 
-use kv_core::client::{Answer, Call, CallError};
-use kv_core::eventual::{Action, Body, Reply, Request, Served, Subject};
-use kv_core::id::{NodeId, ShardId};
-use kv_core::keyspace::{Catalog, KeyspaceChange, Setting};
-use kv_core::node::Input;
-use kv_core::op::{Direction, Key, KeyRange, PageLimit};
-use kv_core::storage::StorageReply;
-use kv_core::values::{Expiry, KeyOp, Lifetime, Only, Op, Output, StringOp, When};
-use kv_core::wire::{AdminRequest, ClientReply, ClientRequest, PeerMessage, Refusal};
+use kv_core::node::Arrival;
+use kv_router::{Answer, Call, CallError};
+use kv_types::eventual::{Action, Body, Reply, Request, Served, Subject};
+use kv_types::id::{NodeId, ShardId};
+use kv_types::keyspace::{Catalog, KeyspaceChange, Setting};
+use kv_types::op::{Direction, Key, KeyRange, PageLimit};
+use kv_types::storage::StorageReply;
+use kv_types::values::{Expiry, KeyOp, Lifetime, Only, Op, Output, StringOp, When};
+use kv_types::wire::{AdminRequest, ClientReply, ClientRequest, PeerMessage, Refusal};
 
 use super::membership::join;
 use super::support::{Cluster, address};
@@ -186,7 +186,7 @@ fn more_replicas_leave_other_keyspaces_alone_while_no_keys_wait() {
 
 /// Returns whether a node answers a scan of the shard of a key.
 fn scans(cluster: &mut Cluster, key: &Key, node: NodeId) -> bool {
-    let shard = kv_core::ring::shard_of(key, cluster.node(node).map().unwrap().shard_count());
+    let shard = kv_types::ring::shard_of(key, cluster.node(node).map().unwrap().shard_count());
     let (range, limit) = (KeyRange::from(..).within(key.keyspace), PageLimit::MAX);
     let subject = Subject::Page { shard, range, limit, direction: Direction::Forward, heads: None };
     let work = Request::Work { epoch: u64::MAX, subject, write: None };
@@ -391,8 +391,8 @@ fn a_write_that_needs_the_value_is_left_to_a_replica() {
 }
 
 fn fill(cluster: &mut Cluster, node: NodeId) {
-    cluster.input(node, Input::Stored(StorageReply::Space { is_full: true }));
-    cluster.input(node, Input::Stored(StorageReply::Scarce { is_scarce: true }));
+    cluster.input(node, Arrival::Stored(StorageReply::Space { is_full: true }));
+    cluster.input(node, Arrival::Stored(StorageReply::Scarce { is_scarce: true }));
 }
 
 #[test]
@@ -405,8 +405,8 @@ fn a_full_node_leaves_scans_to_a_home_that_has_the_writes() {
     run(&mut cluster, &key, (second, 1), StringOp::Add(1)).unwrap();
     cluster.run(WHILE);
     assert_eq!([first, second].map(|node| answers_scan(&mut cluster, node)), [false, true]);
-    cluster.input(first, Input::Stored(StorageReply::Space { is_full: false }));
-    cluster.input(first, Input::Stored(StorageReply::Scarce { is_scarce: false }));
+    cluster.input(first, Arrival::Stored(StorageReply::Space { is_full: false }));
+    cluster.input(first, Arrival::Stored(StorageReply::Scarce { is_scarce: false }));
     cluster.run(3 * WHILE);
     assert!(answers_scan(&mut cluster, first));
     assert!(has_it(&mut cluster, &key, first));

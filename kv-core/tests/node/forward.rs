@@ -6,11 +6,11 @@
 
 use std::time::Duration;
 
-use kv_core::client::Call;
-use kv_core::id::{NodeId, RequestHandle, ShardId};
-use kv_core::node::Input;
-use kv_core::storage::StorageDamage;
-use kv_core::wire::{
+use kv_core::node::Arrival;
+use kv_router::Call;
+use kv_types::id::{NodeId, RequestHandle, ShardId};
+use kv_types::storage::StorageDamage;
+use kv_types::wire::{
     AdminReply, AdminRequest, ClientReply, ClientRequest, ForwardMessage, NodeRequest, PeerFrame,
     PeerMessage, Refusal,
 };
@@ -37,7 +37,7 @@ fn ask(cluster: &mut Cluster, of: NodeId, body: ClientRequest, wait: Duration) -
 /// Lets `to` hear `message` from `from`.
 fn tell(cluster: &mut Cluster, from: NodeId, to: NodeId, message: ForwardMessage) {
     let frame = frame(cluster, from, to, PeerMessage::Forward(message));
-    cluster.input(to, Input::Receive(frame));
+    cluster.input(to, Arrival::Receive(frame));
 }
 
 /// All that was sent on or passed back since the first `skipped` frames.
@@ -177,7 +177,7 @@ fn node_with_damaged_data_leaves_nobody_waiting() {
     cluster.cut.push((leader, other));
     let asked = ask(&mut cluster, other, OPEN, Duration::from_millis(10));
     let damage = StorageDamage { file: "log/7".into(), offset: 1, what: "a hole".into() };
-    cluster.input(other, Input::Stored(kv_core::storage::StorageReply::Damaged(damage)));
+    cluster.input(other, Arrival::Stored(kv_types::storage::StorageReply::Damaged(damage)));
     let unanswered = ClientReply::Refused(Refusal::Unanswered { node: leader });
     assert_eq!(cluster.replies.get(&asked), Some(&unanswered));
 }

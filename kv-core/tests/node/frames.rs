@@ -3,15 +3,15 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use kv_core::client::{Answer, Call, CallId};
-use kv_core::cluster::ClusterRecord;
-use kv_core::id::{
+use kv_core::node::{Arrival, Event, Status};
+use kv_core::raft::{Contradiction, Role};
+use kv_router::{Answer, Call, CallId};
+use kv_types::cluster::ClusterRecord;
+use kv_types::id::{
     ClusterId, Epoch, Incarnation, LogId, LogIndex, NodeId, RequestId, SessionId, Term, Timestamp,
 };
-use kv_core::node::{Event, Input, Status};
-use kv_core::op::{Expect, Key, Value, WriteOp};
-use kv_core::raft::{Contradiction, Role};
-use kv_core::wire::{
+use kv_types::op::{Expect, Key, Value, WriteOp};
+use kv_types::wire::{
     ClientReply, ClientRequest, Confirmation, FormationMessage, Lead, PeerFrame, PeerMessage,
     RaftMessage, Refusal, VoteKind,
 };
@@ -66,7 +66,7 @@ fn frames_of_strangers_and_former_lives_touch_no_term() {
     cluster.run(Duration::from_secs(10));
     let before = cluster.node(to).status();
     for (at, (case, frame)) in wrong.into_iter().enumerate() {
-        cluster.input(to, Input::Receive(frame));
+        cluster.input(to, Arrival::Receive(frame));
         let status = cluster.node(to).status();
         assert_eq!(terms(&status), terms(&before), "{case}");
         assert_eq!(
@@ -81,10 +81,14 @@ fn frames_of_strangers_and_former_lives_touch_no_term() {
 fn leadership_of_an_older_term_is_not_confirmed() {
     let mut cluster = Cluster::formed(3);
     let leads = |term| Some(vec![Lead { shard: SHARD, term: Term(term) }]);
-    let confirm =
-        PeerMessage::Confirm { boot: 1, round: kv_core::id::Round(1), version: 1, leads: leads(0) };
+    let confirm = PeerMessage::Confirm {
+        boot: 1,
+        round: kv_types::id::Round(1),
+        version: 1,
+        leads: leads(0),
+    };
     let asked = frame(&cluster, NodeId(2), NodeId(1), confirm);
-    cluster.input(NodeId(1), Input::Receive(asked));
+    cluster.input(NodeId(1), Arrival::Receive(asked));
     let answers = cluster.sent.iter().filter(|frame| frame.from == NodeId(1));
     let answers: Vec<_> = answers.flat_map(|frame| &frame.messages).collect();
     let is_answer = |message: &&&PeerMessage| match message {
@@ -154,7 +158,7 @@ fn is_served(
     answer: Confirmation,
 ) -> bool {
     let answer = frame(cluster, follower, leader, PeerMessage::Confirmed(answer));
-    cluster.input(leader, Input::Receive(answer));
+    cluster.input(leader, Arrival::Receive(answer));
     cluster.run(Duration::from_millis(1));
     cluster.done.contains_key(&call)
 }
@@ -180,7 +184,7 @@ fn what_contradicts_raft_is_reported_and_changes_nothing() {
     };
     let beyond = Term(u64::MAX);
     let leads = Some(vec![Lead { shard: SHARD, term: beyond }]);
-    let round = kv_core::id::Round(1);
+    let round = kv_types::id::Round(1);
     let cases = [
         (append(before.term, liar), Contradiction::TwoLeaders),
         (append(Term(before.term.0 + 1), leader), Contradiction::CommittedReplaced),
@@ -194,7 +198,7 @@ fn what_contradicts_raft_is_reported_and_changes_nothing() {
     for ((from, message), what) in cases {
         let lie = frame(&cluster, from, to, message);
         let told = cluster.events(to).len();
-        cluster.input(to, Input::Receive(lie));
+        cluster.input(to, Arrival::Receive(lie));
         let event = Event::Contradicted { shard: SHARD, from, what };
         assert!(cluster.events(to)[told..].contains(&event), "{event:?}");
     }
@@ -219,7 +223,7 @@ fn cluster_that_cannot_be_is_not_adopted() {
     for cluster_record in invalid {
         let message = FormationMessage::Status { nonce, cluster: Some(cluster_record) };
         let lie = frame(&cluster, NodeId(2), to, PeerMessage::Formation(message));
-        cluster.input(to, Input::Receive(lie));
+        cluster.input(to, Arrival::Receive(lie));
         assert_eq!(cluster.events(to).last(), Some(&Event::InvalidCluster { from: NodeId(2) }));
     }
     cluster.run(Duration::from_secs(1));
@@ -247,7 +251,7 @@ fn answer_to_an_earlier_life_forms_no_second_cluster() {
         frame(cluster, from, one, PeerMessage::Formation(status))
     };
     let (late, three) = (empty(&cluster, two), empty(&cluster, NodeId(3)));
-    cluster.input(one, Input::Receive(three));
+    cluster.input(one, Arrival::Receive(three));
     let key = Key::new("a");
     let put = WriteOp::Put { key: key.clone(), value: Value::string("1") };
     assert!(cluster.call(Call::Write(put)).is_ok(), "nodes 1 and 2 formed the cluster");
@@ -257,7 +261,7 @@ fn answer_to_an_earlier_life_forms_no_second_cluster() {
     cluster.wipe(one);
     cluster.start(one);
     cluster.cut.clear();
-    cluster.input(one, Input::Receive(late));
+    cluster.input(one, Arrival::Receive(late));
     cluster.run(Duration::from_secs(5));
     assert!(cluster.node(one).identity().cluster.is_none(), "node 2 has a cluster, and is down");
     cluster.start(two);
@@ -287,7 +291,7 @@ fn replica_of_a_newer_term_is_heard_by_an_idle_leader() {
     let term = Term(shard(&cluster, x).term.0 + 1);
     let message = RaftMessage::VoteReply { term, pre: true, granted: true };
     let granted = frame(&cluster, voter, x, PeerMessage::Raft { shard: SHARD, message });
-    cluster.input(x, Input::Receive(granted));
+    cluster.input(x, Arrival::Receive(granted));
     assert_eq!(shard(&cluster, x).term, term, "x is alone in a newer term");
     cluster.cut.clear();
     cluster.run(Duration::from_secs(10));
@@ -313,7 +317,7 @@ fn restarted_follower_learns_the_commit_index_even_if_an_old_append_comes_first(
     let applied = cluster.applied(leader, SHARD);
     cluster.stop(follower);
     cluster.start(follower);
-    cluster.input(follower, Input::Receive(old));
+    cluster.input(follower, Arrival::Receive(old));
     cluster.run(Duration::from_secs(2));
     assert_eq!(cluster.leader(SHARD), Some(leader), "nothing else has moved the shard");
     assert_eq!(cluster.applied(follower, SHARD), applied);
@@ -344,7 +348,7 @@ fn expected_value_is_limited_like_a_written_one() {
     let leader = cluster.leader(SHARD).unwrap();
     let session = SessionId { opened_ts: Timestamp(1), nonce: 1 };
     let request = RequestId { session, sequence: 1, acked_below: 1 };
-    let large = Value::string(vec![0; kv_core::op::VALUE_BYTES_MAX + 1]);
+    let large = Value::string(vec![0; kv_types::op::VALUE_BYTES_MAX + 1]);
     let expect = Expect::Value(large);
     let op = WriteOp::Cas { key: key_of_shard(), expect, value: Value::string("v") };
     let body = ClientRequest::Write { shard: SHARD, epoch: Epoch(1), request, op };

@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
-use kv_core::client::{Answer, Call, CallError};
-use kv_core::id::{NodeId, ShardId, Term};
-use kv_core::node::{Input, LinkState};
-use kv_core::op::{WriteOp, WriteResult};
-use kv_core::storage::{StorageDamage, StorageReply};
-use kv_core::wire::{AdminRequest, ClientReply, ClientRequest, PeerMessage, RaftMessage, Refusal};
+use kv_core::node::{Arrival, LinkState};
+use kv_router::{Answer, Call, CallError};
+use kv_types::id::{NodeId, ShardId, Term};
+use kv_types::op::{WriteOp, WriteResult};
+use kv_types::storage::{StorageDamage, StorageReply};
+use kv_types::wire::{AdminRequest, ClientReply, ClientRequest, PeerMessage, RaftMessage, Refusal};
 
 use super::support::{Cluster, SHARD, check_value, key_of_shard, put_of_shard, write_of_shard};
 
@@ -34,11 +34,11 @@ fn led_by(leader: NodeId) -> Cluster {
 }
 
 fn set_full(cluster: &mut Cluster, node: NodeId, is_full: bool) {
-    cluster.input(node, Input::Stored(StorageReply::Space { is_full }));
+    cluster.input(node, Arrival::Stored(StorageReply::Space { is_full }));
 }
 
 fn set_scarce(cluster: &mut Cluster, node: NodeId, is_scarce: bool) {
-    cluster.input(node, Input::Stored(StorageReply::Scarce { is_scarce }));
+    cluster.input(node, Arrival::Stored(StorageReply::Scarce { is_scarce }));
 }
 
 fn leaders(cluster: &Cluster) -> Vec<Option<NodeId>> {
@@ -66,7 +66,7 @@ fn delete() -> Call {
 fn kill(cluster: &mut Cluster, node: NodeId) {
     cluster.stop(node);
     for other in [ONE, TWO, THREE].into_iter().filter(|it| *it != node) {
-        cluster.input(other, Input::Link { peer: node, state: LinkState::Down });
+        cluster.input(other, Arrival::Link { peer: node, state: LinkState::Down });
     }
 }
 
@@ -259,7 +259,7 @@ fn damaged_node_has_others_lead_at_once() {
     let mut cluster = led_by(ONE);
     let (file, what) = ("wal-1.log".into(), "a wrong checksum".into());
     let damage = StorageDamage { file, offset: 1, what };
-    cluster.input(ONE, Input::Stored(StorageReply::Damaged(damage)));
+    cluster.input(ONE, Arrival::Stored(StorageReply::Damaged(damage)));
     cluster.run(Duration::from_millis(20));
     check_leaders(&cluster, &[TWO, THREE]);
     assert!(cluster.call(put_of_shard("2")).is_ok());

@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use kv_core::gossip::MemberState;
-use kv_core::id::{Address, NodeId, ShardId};
 use kv_core::node::{NodeConfig, PeerStatus};
-use kv_core::wire::{self, Frame};
+use kv_types::id::{Address, NodeId, ShardId};
+use kv_types::wire::{self, Frame};
 
 use super::cluster::put;
 use super::membership::join;

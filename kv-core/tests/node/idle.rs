@@ -3,12 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use kv_core::client::{Answer, Call};
-use kv_core::id::{Epoch, LogId, LogIndex, NodeId, ShardId, Term};
-use kv_core::node::{Input, ShardStatus, TimerReason};
-use kv_core::op::Value;
+use kv_core::node::{Arrival, ShardStatus, TimerReason};
 use kv_core::raft::Role;
-use kv_core::wire::{
+use kv_router::{Answer, Call};
+use kv_types::id::{Epoch, LogId, LogIndex, NodeId, ShardId, Term};
+use kv_types::op::Value;
+use kv_types::wire::{
     self, AdminReply, AdminRequest, ClientReply, ClientRequest, Frame, PeerFrame, PeerMessage,
     RaftMessage, Refusal, VoteKind,
 };
@@ -65,7 +65,7 @@ pub(crate) fn inject(cluster: &mut Cluster, from: NodeId, to: NodeId, message: R
         to,
         messages: vec![PeerMessage::Raft { shard: SHARD, message }],
     };
-    cluster.input(to, Input::Receive(frame));
+    cluster.input(to, Arrival::Receive(frame));
 }
 
 #[test]

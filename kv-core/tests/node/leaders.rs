@@ -3,11 +3,11 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use kv_core::id::{Epoch, NodeId, SessionId, ShardId, Timestamp};
 use kv_core::locks::LockMode;
 use kv_core::node::NodeConfig;
-use kv_core::txn::{Age, TxnId};
-use kv_core::wire::{AdminRequest, ClientRequest, Load, TxnRequest};
+use kv_types::id::{Epoch, NodeId, SessionId, ShardId, Timestamp};
+use kv_types::txn::{Age, TxnId};
+use kv_types::wire::{AdminRequest, ClientRequest, Load, TxnRequest};
 
 use super::support::{Cluster, SHARD, key_of_shard};
 
@@ -106,7 +106,7 @@ fn a_young_leadership_waits_for_a_moment_without_transactions() {
     let (mut cluster, center, others) = gathered();
     // The receiver does not hear that an operator has chosen it, so it hands the shard back.
     cluster.loses =
-        Box::new(|_, message| matches!(message, kv_core::wire::PeerMessage::Leaders(_)));
+        Box::new(|_, message| matches!(message, kv_types::wire::PeerMessage::Leaders(_)));
     cluster.ask(
         center,
         ClientRequest::Admin(AdminRequest::TransferLeader { shard: SHARD, to: others[0] }),

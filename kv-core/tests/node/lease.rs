@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use kv_core::id::{Epoch, LogId, LogIndex, NodeId, RequestHandle, Term};
-use kv_core::node::{ConfigError, Input, LeaseConfig, LinkState, NodeConfig, ShardStatus};
-use kv_core::wire::{
+use kv_core::node::{Arrival, ConfigError, LeaseConfig, LinkState, NodeConfig, ShardStatus};
+use kv_types::id::{Epoch, LogId, LogIndex, NodeId, RequestHandle, Term};
+use kv_types::wire::{
     ClientReply, ClientRequest, MapMessage, PeerFrame, PeerMessage, RaftMessage, VoteKind,
 };
 
@@ -52,7 +52,7 @@ fn only_with_leases_a_leader_reads_without_asking() {
 fn only_with_leases_the_oracle_answers_without_asking() {
     for (lease, is_served) in [(None, false), (Some(LEASE), true)] {
         let (mut cluster, _) = served(lease);
-        let leader = cluster.leader(kv_core::id::ShardId::META).unwrap();
+        let leader = cluster.leader(kv_types::id::ShardId::META).unwrap();
         cut(&mut cluster, leader);
         let handle = cluster.ask(leader, ClientRequest::Timestamp);
         let has_one = matches!(cluster.replies.get(&handle), Some(ClientReply::Timestamp(_)));
@@ -88,7 +88,7 @@ fn lease_counts_from_when_the_voters_were_asked() {
     };
     let answer = cluster.sent.iter().find(is_answer).unwrap().clone();
     cut(&mut cluster, leader);
-    cluster.input(leader, Input::Receive(answer));
+    cluster.input(leader, Arrival::Receive(answer));
     let early = read(&mut cluster, leader);
     assert!(is_read(&cluster, early), "asked at most 900 ms ago");
     cluster.run(Duration::from_millis(200));
@@ -103,7 +103,7 @@ fn only_with_leases_followers_wait_although_the_connection_broke_off() {
         let term = status(&cluster, leader).term;
         cut(&mut cluster, leader);
         for follower in followers(leader) {
-            cluster.input(follower, Input::Link { peer: leader, state: LinkState::Down });
+            cluster.input(follower, Arrival::Link { peer: leader, state: LinkState::Down });
         }
         cluster.run(Duration::from_millis(890));
         let highest = followers(leader).map(|id| status(&cluster, id).term);
@@ -159,7 +159,7 @@ fn voter_owes_what_it_confirmed_to_who_is_no_member_any_more() {
         to: voter,
         messages: vec![PeerMessage::Map(MapMessage::Map(map))],
     };
-    cluster.input(voter, Input::Receive(frame));
+    cluster.input(voter, Arrival::Receive(frame));
     assert!(!votes_in_a_newer_term(&mut cluster, leader));
 }
 

@@ -5,12 +5,12 @@
 
 use std::time::Duration;
 
-use kv_core::client::{Answer, Call, Level};
-use kv_core::id::{Epoch, LogIndex, NodeId, RequestHandle, ShardId, Timestamp};
-use kv_core::node::{Input, NodeConfig};
-use kv_core::op::{Key, Value, WriteOp};
-use kv_core::storage::StorageDamage;
-use kv_core::wire::{
+use kv_core::node::{Arrival, NodeConfig};
+use kv_router::{Answer, Call, Freshness};
+use kv_types::id::{Epoch, LogIndex, NodeId, RequestHandle, ShardId, Timestamp};
+use kv_types::op::{Key, Value, WriteOp};
+use kv_types::storage::StorageDamage;
+use kv_types::wire::{
     ClientReply, ClientRequest, PeerFrame, PeerMessage, ReadLevel, Refusal, SafeTime,
     SafeTimeMessage,
 };
@@ -29,7 +29,7 @@ fn stale(max_age_ms: u32) -> ClientRequest {
 }
 
 fn read_replica(key: Key, level: ReadLevel) -> ClientRequest {
-    let shard = kv_core::ring::shard_of(&key, 4);
+    let shard = kv_types::ring::shard_of(&key, 4);
     ClientRequest::ReadReplica { shard, epoch: Epoch(1), key, level }
 }
 
@@ -70,7 +70,7 @@ fn refusal(cluster: &mut Cluster, node: NodeId, request: ClientRequest) -> Refus
 #[track_caller]
 fn put(cluster: &mut Cluster, text: &str) -> Timestamp {
     match cluster.call(put_of_shard(text)) {
-        Ok(Answer::Written(kv_core::op::WriteResult::Put { version })) => version,
+        Ok(Answer::Written(kv_types::op::WriteResult::Put { version })) => version,
         other => panic!("a put is written: {other:?}"),
     }
 }
@@ -155,7 +155,7 @@ fn leader_waits_for_what_is_proposed() {
     let Some(ClientReply::Written(result)) = cluster.replies.remove(&write) else {
         panic!("{:?}", cluster.replies)
     };
-    let kv_core::op::WriteResult::Put { version } = result else { panic!("{result:?}") };
+    let kv_types::op::WriteResult::Put { version } = result else { panic!("{result:?}") };
     let (seen, at) = answer(&mut cluster, read);
     assert_eq!((seen.as_str(), at > version), ("v", true), "{at} {version}");
 }
@@ -283,7 +283,7 @@ fn replica_waits_until_the_index_is_applied() {
     let told = SafeTime { safe, index: cluster.applied(leader, SHARD), issued: safe };
     assert!(cluster.applied(follower, SHARD) < told.index, "it lacks the write");
     let frame = answer_frame(&cluster, (leader, follower), asked, told);
-    cluster.input(follower, Input::Receive(frame));
+    cluster.input(follower, Arrival::Receive(frame));
     cluster.run(Duration::from_millis(100));
     assert!(!cluster.replies.contains_key(&read), "{:?}", cluster.replies);
     cluster.cut.clear();
@@ -305,12 +305,12 @@ fn answer_counts_only_for_the_question_that_asked() {
     ];
     for (way, asked) in wrong {
         let frame = answer_frame(&cluster, way, asked, told);
-        cluster.input(follower, Input::Receive(frame));
+        cluster.input(follower, Arrival::Receive(frame));
         cluster.run(Duration::from_millis(1));
         assert!(!cluster.replies.contains_key(&read), "{way:?} {asked:?}");
     }
     let frame = answer_frame(&cluster, (leader, follower), (boot, number), told);
-    cluster.input(follower, Input::Receive(frame));
+    cluster.input(follower, Arrival::Receive(frame));
     assert_eq!(answer(&mut cluster, read), ("1".to_owned(), safe));
 }
 
@@ -330,7 +330,7 @@ fn answer_counts_however_long_it_takes() {
     let safe = Timestamp(u64::MAX - 1);
     let told = SafeTime { safe, index: LogIndex(1), issued: safe };
     let frame = answer_frame(&cluster, (leader, follower), (boot, number), told);
-    cluster.input(follower, Input::Receive(frame));
+    cluster.input(follower, Arrival::Receive(frame));
     assert_eq!(answer(&mut cluster, read), ("1".to_owned(), safe));
 }
 
@@ -444,12 +444,12 @@ fn replica_takes_so_many_reads_and_no_more() {
     assert_eq!(served(&mut cluster, follower, stale(0)).0, "1");
 }
 
-fn get_replica(level: Level) -> Call {
+fn get_replica(level: Freshness) -> Call {
     Call::GetReplica { key: key_of_shard(), level }
 }
 
 #[track_caller]
-fn got(cluster: &mut Cluster, level: Level) -> Option<String> {
+fn got(cluster: &mut Cluster, level: Freshness) -> Option<String> {
     match cluster.call(get_replica(level)) {
         Ok(Answer::GotReplica { found, at }) => {
             assert!(cluster.router.session_token().is_some_and(|token| token >= at));
@@ -470,7 +470,7 @@ fn client_reads_its_writes_at_all_replicas() {
         let text = round.to_string();
         let version = put(&mut cluster, &text);
         assert!(cluster.router.session_token() >= Some(version));
-        assert_eq!(got(&mut cluster, Level::Sequential).as_deref(), Some(&text[..]));
+        assert_eq!(got(&mut cluster, Freshness::Sequential).as_deref(), Some(&text[..]));
     }
     let asked = messages(&cluster, skipped);
     let asked = asked.iter().filter(|(_, it)| matches!(it, SafeTimeMessage::Ask { .. }));
@@ -489,17 +489,24 @@ fn client_does_not_go_back_behind_a_read_that_found_nothing() {
     cluster.call(Call::Write(WriteOp::Delete { key: key.clone() })).expect("it is deleted");
     assert_eq!(cluster.router.session_token(), None, "the delete told no timestamp");
     for _ in 0..5 {
-        assert_eq!(got(&mut cluster, Level::Sequential), None, "every follower knows an older one");
+        assert_eq!(
+            got(&mut cluster, Freshness::Sequential),
+            None,
+            "every follower knows an older one"
+        );
     }
     put(&mut cluster, "2");
-    assert_eq!(got(&mut cluster, Level::Stale { max_age: Duration::ZERO }).as_deref(), Some("2"));
+    assert_eq!(
+        got(&mut cluster, Freshness::Stale { max_age: Duration::ZERO }).as_deref(),
+        Some("2")
+    );
     cluster.call(Call::Write(WriteOp::Delete { key: key.clone() })).expect("it is deleted");
     // Another session sees only that it is gone.
     cluster.forget_router_after(0);
     assert_eq!(cluster.call(Call::Get { key }), Ok(Answer::Got(None)));
     assert_eq!(cluster.router.session_token(), None);
     for _ in 0..5 {
-        assert_eq!(got(&mut cluster, Level::Sequential), None);
+        assert_eq!(got(&mut cluster, Freshness::Sequential), None);
     }
 }
 
@@ -515,7 +522,7 @@ fn session_goes_on_elsewhere() {
     cluster.forget_router_after(0);
     cluster.router.join_session(token);
     for _ in 0..5 {
-        assert_eq!(got(&mut cluster, Level::Sequential).as_deref(), Some("2"));
+        assert_eq!(got(&mut cluster, Freshness::Sequential).as_deref(), Some("2"));
     }
 }
 
@@ -528,14 +535,14 @@ fn client_goes_on_to_another_replica() {
     }
     let before = cluster.now;
     for _ in 0..10 {
-        let fresh = Level::Stale { max_age: Duration::ZERO };
+        let fresh = Freshness::Stale { max_age: Duration::ZERO };
         assert_eq!(got(&mut cluster, fresh).as_deref(), Some("1"));
     }
     let took = cluster.now.saturating_since(before);
     assert!(took < Duration::from_secs(8), "{took:?} of the cluster's own clock");
     cluster.stop(follower);
     for _ in 0..10 {
-        assert_eq!(got(&mut cluster, Level::Sequential).as_deref(), Some("1"));
+        assert_eq!(got(&mut cluster, Freshness::Sequential).as_deref(), Some("1"));
     }
 }
 
@@ -543,7 +550,7 @@ fn client_goes_on_to_another_replica() {
 fn value_of_a_key_that_was_never_written_is_nothing() {
     let (mut cluster, _, [follower, _]) = written();
     let other = (0..).map(|at| Key::new(format!("x{at}")));
-    let mut other = other.filter(|key| kv_core::ring::shard_of(key, 4) == SHARD);
+    let mut other = other.filter(|key| kv_types::ring::shard_of(key, 4) == SHARD);
     let key = other.next().expect("every shard has keys");
     let level = ReadLevel::Sequential { after: Timestamp(0) };
     let handle = cluster.ask(follower, read_replica(key, level));

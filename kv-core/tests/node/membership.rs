@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
-use kv_core::client::{Answer, Call, CallError};
-use kv_core::cluster::MemberState;
-use kv_core::id::{Incarnation, LogId, LogIndex, NodeId, ShardId, Term};
-use kv_core::node::{Event, Input};
-use kv_core::op::WriteOp;
-use kv_core::wire::{
+use kv_core::node::{Arrival, Event};
+use kv_router::{Answer, Call, CallError};
+use kv_types::cluster::MemberState;
+use kv_types::id::{Incarnation, LogId, LogIndex, NodeId, ShardId, Term};
+use kv_types::op::WriteOp;
+use kv_types::wire::{
     AdminReply, AdminRequest, PeerFrame, PeerMessage, RaftMessage, Refusal, VoteKind,
 };
 
@@ -26,7 +26,7 @@ pub(crate) fn join(cluster: &mut Cluster, number: u64) -> NodeId {
     let incarnation = Incarnation(500 + number);
     let address = address(NodeId(number));
     let call =
-        Call::AddMember { incarnation, address, newest: kv_core::level::FormatLevel::NEWEST };
+        Call::AddMember { incarnation, address, newest: kv_types::level::FormatLevel::NEWEST };
     let Ok(Answer::MemberAdded(first)) = cluster.call(call.clone()) else {
         panic!("nodes can join")
     };
@@ -120,7 +120,7 @@ fn leadership_is_handed_over_at_a_wish() {
     assert_eq!(cluster.leader(shard), Some(to));
     let write = WriteOp::Delete { key: super::support::key_of_shard() };
     assert!(cluster.call(Call::Write(write)).is_ok());
-    cluster.input(to, Input::Timeout);
+    cluster.input(to, Arrival::Timeout);
 }
 
 #[test]
@@ -178,7 +178,7 @@ fn removed_node_is_told_by_members_that_it_never_knew() {
     // Others run where the members were that it knows.
     for frame in std::mem::take(&mut cluster.sent) {
         if frame.from == NodeId(1) {
-            cluster.input(NodeId(4), Input::Receive(frame));
+            cluster.input(NodeId(4), Arrival::Receive(frame));
         }
     }
     cluster.run(Duration::from_secs(1));
@@ -210,7 +210,7 @@ fn tell(
     let frame = cluster.sent.iter().rfind(is_between).expect("they confirm each other").clone();
     let skipped = cluster.sent.len();
     let messages = vec![PeerMessage::Raft { shard, message }];
-    cluster.input(to, Input::Receive(PeerFrame { messages, ..frame }));
+    cluster.input(to, Arrival::Receive(PeerFrame { messages, ..frame }));
     let answers = cluster.sent[skipped..].iter().filter(|frame| frame.from == to);
     let answers = answers.flat_map(|frame| &frame.messages).filter_map(|message| match message {
         PeerMessage::Raft { shard: of, message } if *of == shard => Some(message.clone()),

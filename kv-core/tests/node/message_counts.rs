@@ -9,13 +9,13 @@
 
 use std::time::Duration;
 
-use kv_core::client::{Call, TxnHandle, TxnOp};
-use kv_core::id::{Epoch, NodeId, RequestId, SessionId, ShardId, Timestamp};
-use kv_core::machine::Command;
-use kv_core::op::{Key, WriteOp};
-use kv_core::ring::shard_of;
-use kv_core::txn::{Age, TxnWrite};
-use kv_core::wire::{
+use kv_router::{Call, TxnHandle, TxnOp};
+use kv_types::id::{Epoch, NodeId, RequestId, SessionId, ShardId, Timestamp};
+use kv_types::machine::Command;
+use kv_types::op::{Key, WriteOp};
+use kv_types::ring::shard_of;
+use kv_types::txn::{Age, TxnWrite};
+use kv_types::wire::{
     ClientReply, ClientRequest, OracleMessage, PeerFrame, PeerMessage, RaftMessage, TxnMessage,
     TxnRequest,
 };

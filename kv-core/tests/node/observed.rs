@@ -2,15 +2,15 @@
 
 use std::time::Duration;
 
-use kv_core::client::Call;
-use kv_core::cluster::Member;
-use kv_core::feed::Feed;
-use kv_core::id::{KeyspaceId, NodeId, ShardId};
-use kv_core::index::SchemaChange;
-use kv_core::keyspace::KeyspaceChange;
 use kv_core::node::Status;
 use kv_core::observe::{Overview, Report, Sighting, Sightings};
-use kv_core::wire::{self, ClientRequest, Frame, ReplyFrame};
+use kv_router::Call;
+use kv_types::cluster::Member;
+use kv_types::feed::Feed;
+use kv_types::id::{KeyspaceId, NodeId, ShardId};
+use kv_types::index::SchemaChange;
+use kv_types::keyspace::KeyspaceChange;
+use kv_types::wire::{self, ClientRequest, Frame, ReplyFrame};
 
 use super::support::{Cluster, SHARD, UNIX_TIME, write_of_shard, written};
 

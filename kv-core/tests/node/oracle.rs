@@ -7,11 +7,11 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use kv_core::client::{Answer, Call};
-use kv_core::id::{NodeId, ShardId, Term, Timestamp};
-use kv_core::node::{Event, Input, TimerReason};
-use kv_core::op::{Key, Value, WriteOp, WriteResult};
-use kv_core::wire::{
+use kv_core::node::{Arrival, Event, TimerReason};
+use kv_router::{Answer, Call};
+use kv_types::id::{NodeId, ShardId, Term, Timestamp};
+use kv_types::op::{Key, Value, WriteOp, WriteResult};
+use kv_types::wire::{
     AdminRequest, ClientReply, ClientRequest, Elsewhere, Issued, OracleMessage, PeerMessage,
     RaftMessage, Receipt,
 };
@@ -166,7 +166,7 @@ fn late_answer_to_an_abandoned_request_is_dropped() {
     assert!(cluster.timers.contains(&(leader, TimerReason::Oracle)));
     assert!(cluster.replies.is_empty(), "nothing was heard");
     let frame = frame(&cluster, meta, leader, PeerMessage::Oracle(late.clone()));
-    cluster.input(leader, Input::Receive(frame));
+    cluster.input(leader, Arrival::Receive(frame));
     cluster.cut.clear();
     cluster.run(Duration::from_millis(300));
     let OracleMessage::Reply { result: Ok(Issued { first, .. }), .. } = late else {
@@ -201,7 +201,7 @@ fn timestamp_of_an_earlier_term_is_not_used() {
     cluster.ask(leader, write_of_shard(3));
     assert!(!cluster.timers.contains(&(leader, TimerReason::Oracle)), "the request is out");
     let frame = frame(&cluster, meta, leader, PeerMessage::Oracle(late));
-    cluster.input(leader, Input::Receive(frame));
+    cluster.input(leader, Arrival::Receive(frame));
     cluster.cut.clear();
     cluster.run(Duration::from_millis(300));
     assert!(version(&mut cluster) > between);
@@ -228,7 +228,7 @@ fn answer_to_an_earlier_process_is_dropped() {
     let result = Ok(Issued { first: Timestamp(7), receipt });
     let reply = OracleMessage::Reply { asker: leader, boot, number, result };
     let frame = frame(&cluster, meta, leader, PeerMessage::Oracle(reply));
-    cluster.input(leader, Input::Receive(frame));
+    cluster.input(leader, Arrival::Receive(frame));
     cluster.cut.clear();
     cluster.run(Duration::from_millis(300));
     assert!(version(&mut cluster) > Timestamp(7));
@@ -272,7 +272,7 @@ fn request_that_was_passed_on_confirms_nothing() {
     };
     for (from, to) in [(rest, meta), (leader, rest)] {
         let frame = frame(&cluster, from, to, request(if from == rest { leader } else { from }));
-        cluster.input(to, Input::Receive(frame));
+        cluster.input(to, Arrival::Receive(frame));
     }
     cluster.run(Duration::from_millis(20));
     let said = spoken(&cluster, skipped);
@@ -299,7 +299,7 @@ fn deposed_oracle_issues_nothing() {
         let is_relayed = false;
         let request = OracleMessage::Request { asker, boot, number, count, follows, is_relayed };
         let frame = frame(&cluster, rest, meta, PeerMessage::Oracle(request));
-        cluster.input(meta, Input::Receive(frame));
+        cluster.input(meta, Arrival::Receive(frame));
     }
     cluster.run(Duration::from_secs(3));
     assert_ne!(cluster.leader(META), Some(meta));
@@ -350,7 +350,7 @@ fn request_for_no_or_too_many_timestamps_is_ignored() {
         let (asker, boot, number, follows, is_relayed) = (leader, 1, 1, None, false);
         let request = OracleMessage::Request { asker, boot, number, count, follows, is_relayed };
         let frame = frame(&cluster, leader, meta, PeerMessage::Oracle(request));
-        cluster.input(meta, Input::Receive(frame));
+        cluster.input(meta, Arrival::Receive(frame));
     }
     cluster.run(Duration::from_secs(1));
     assert!(spoken(&cluster, skipped).iter().all(|(from, _, _)| *from != meta));
@@ -451,7 +451,7 @@ fn a_wrong_clock_is_reported_but_delayed_readings_are_not() {
     for peer in [NodeId(2), NodeId(3)] {
         let reading = PeerMessage::Clock { unix_ms: UNIX_TIME.as_millis() as u64 };
         let delayed = frame(&cluster, peer, node, reading);
-        cluster.input(node, Input::Receive(delayed));
+        cluster.input(node, Arrival::Receive(delayed));
     }
     cluster.run(Duration::from_secs(10));
     assert!(!has_warned(&cluster));

@@ -6,12 +6,12 @@
 
 use std::time::Duration;
 
-use kv_core::client::{Answer, Call, CallError};
-use kv_core::id::{Epoch, NodeId, RequestHandle, RequestId, SessionId, ShardId, Timestamp};
-use kv_core::op::{Key, WriteOp};
-use kv_core::ring::shard_of;
-use kv_core::txn::{Age, OutcomeId, Part, TxnId, TxnOutcome, TxnWrite};
-use kv_core::wire::{ClientReply, ClientRequest, Refusal, TxnReply, TxnRequest};
+use kv_router::{Answer, Call, CallError};
+use kv_types::id::{Epoch, NodeId, RequestHandle, RequestId, SessionId, ShardId, Timestamp};
+use kv_types::op::{Key, WriteOp};
+use kv_types::ring::shard_of;
+use kv_types::txn::{Age, OutcomeId, Part, TxnId, TxnOutcome, TxnWrite};
+use kv_types::wire::{ClientReply, ClientRequest, Refusal, TxnReply, TxnRequest};
 
 use super::support::Cluster;
 use super::transactions::{Transactions, keys, lead, value, write};

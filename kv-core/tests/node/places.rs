@@ -4,9 +4,9 @@
 
 use std::time::Duration;
 
-use kv_core::id::{Address, NodeId};
-use kv_core::node::{Event, Input, NodeConfig};
-use kv_core::wire::AdminRequest;
+use kv_core::node::{Arrival, Event, NodeConfig};
+use kv_types::id::{Address, NodeId};
+use kv_types::wire::AdminRequest;
 
 use super::cluster::put;
 use super::membership::{admin, join};
@@ -105,11 +105,11 @@ fn map_that_the_driver_finds_says_where_others_are_and_who_has_no_place() {
     let mut map = cluster.map_of(one);
     map.members[1].address = Address("2'".into());
     // Who hears the others knows better.
-    cluster.input(three, Input::Found(map.clone()));
+    cluster.input(three, Arrival::Found(map.clone()));
     assert_eq!(cluster.connect(three, two), None);
     (1..=3).map(NodeId).for_each(|id| cluster.stop(id));
     cluster.start(three);
-    cluster.input(three, Input::Found(map.clone()));
+    cluster.input(three, Arrival::Found(map.clone()));
     assert_eq!(cluster.connect(three, two), Some(&Address("2'".into())));
     assert_eq!(cluster.connect(three, one), None, "it is at {}", address(one));
 
@@ -120,9 +120,9 @@ fn map_that_the_driver_finds_says_where_others_are_and_who_has_no_place() {
     other.wipe(three);
     other.start(three);
     map.members[2].incarnation = other.node(three).identity().incarnation;
-    other.input(three, Input::Found(map.clone()));
+    other.input(three, Arrival::Found(map.clone()));
     assert!(!other.events(three).contains(&Event::WipedNode));
     map.members.truncate(2);
-    other.input(three, Input::Found(map));
+    other.input(three, Arrival::Found(map));
     assert!(other.events(three).contains(&Event::WipedNode));
 }

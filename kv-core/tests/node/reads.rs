@@ -6,16 +6,16 @@
 
 use std::time::Duration;
 
-use kv_core::client::{Call, CallError};
-use kv_core::id::{
-    Epoch, KeyspaceId, NodeId, RequestHandle, RequestId, SessionId, ShardId, Timestamp,
-};
 use kv_core::locks::LockMode;
 use kv_core::node::NodeConfig;
-use kv_core::op::{Expect, Key, KeyRange, Page, PageLimit, Value, WriteOp};
-use kv_core::ring::shard_of;
-use kv_core::txn::{Age, Part, TxnId, TxnWrite};
-use kv_core::wire::{
+use kv_router::{Call, CallError};
+use kv_types::id::{
+    Epoch, KeyspaceId, NodeId, RequestHandle, RequestId, SessionId, ShardId, Timestamp,
+};
+use kv_types::op::{Expect, Key, KeyRange, Page, PageLimit, Value, WriteOp};
+use kv_types::ring::shard_of;
+use kv_types::txn::{Age, Part, TxnId, TxnWrite};
+use kv_types::wire::{
     AdminRequest, ClientReply, ClientRequest, ReadLevel, Refusal, TxnReply, TxnRequest,
 };
 
@@ -150,7 +150,7 @@ fn read_at_a_timestamp_waits_for_timestamps_on_their_way() {
     let Some(ClientReply::Written(result)) = cluster.replies.remove(&write) else {
         panic!("the write is answered: {:?}", cluster.replies)
     };
-    let kv_core::op::WriteResult::Put { version } = result else { panic!("{result:?}") };
+    let kv_types::op::WriteResult::Put { version } = result else { panic!("{result:?}") };
     // It was asked for anew, or it was not: the read agrees.
     assert_eq!(seen == "0", version > at, "{seen} at {at}, written at {version}");
     let later = served(&mut cluster, leader, read_at(at));

@@ -3,10 +3,10 @@
 
 use std::time::Duration;
 
-use kv_core::id::{Epoch, NodeId};
 use kv_core::node::Event;
-use kv_core::storage::StorageDamage;
-use kv_core::wire::{ClientReply, ClientRequest, Refusal};
+use kv_types::id::{Epoch, NodeId};
+use kv_types::storage::StorageDamage;
+use kv_types::wire::{ClientReply, ClientRequest, Refusal};
 
 use super::support::{Cluster, SHARD, check_value, key_of_shard, put_of_shard, written};
 

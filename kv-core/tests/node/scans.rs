@@ -6,13 +6,13 @@
 
 use std::time::Duration;
 
-use kv_core::client::{Answer, Call, CallError, CallId, TxnHandle, TxnOp};
-use kv_core::id::{Epoch, NodeId, RequestHandle, RequestId, SessionId, ShardId, Timestamp};
 use kv_core::locks::RANGES_MAX;
-use kv_core::op::{Key, KeyRange, Page, PageLimit, WriteOp};
-use kv_core::ring::shard_of;
-use kv_core::txn::{AbortReason, Age, Grant, Part, RANGES_PER_SHARD_MAX, TxnId, TxnWrite};
-use kv_core::wire::{ClientReply, ClientRequest, PeerMessage, Refusal, TxnReply, TxnRequest};
+use kv_router::{Answer, Call, CallError, CallId, TxnHandle, TxnOp};
+use kv_types::id::{Epoch, NodeId, RequestHandle, RequestId, SessionId, ShardId, Timestamp};
+use kv_types::op::{Key, KeyRange, Page, PageLimit, WriteOp};
+use kv_types::ring::shard_of;
+use kv_types::txn::{AbortReason, Age, Grant, Part, RANGES_PER_SHARD_MAX, TxnId, TxnWrite};
+use kv_types::wire::{ClientReply, ClientRequest, PeerMessage, Refusal, TxnReply, TxnRequest};
 
 use super::support::Cluster;
 use super::transactions::{Transactions, write};

@@ -5,10 +5,10 @@
 
 use std::time::Duration;
 
-use kv_core::client::{Answer, Call, CallError, Router, RouterConfig, TxnOp};
-use kv_core::id::NodeId;
-use kv_core::op::{Expect, Key, WriteOp};
-use kv_core::txn::{AbortReason, Age, TxnWrite};
+use kv_router::{Answer, Call, CallError, Router, RouterConfig, TxnOp};
+use kv_types::id::NodeId;
+use kv_types::op::{Expect, Key, WriteOp};
+use kv_types::txn::{AbortReason, Age, TxnWrite};
 
 use super::support::{Cluster, address};
 use super::transactions::{Transactions as _, keys, value, write};

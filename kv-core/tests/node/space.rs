@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
-use kv_core::client::{Answer, Call, CallError};
-use kv_core::id::{NodeId, Round};
-use kv_core::node::{Event, Input, NodeConfig};
-use kv_core::op::{Expect, Value, WriteOp, WriteResult};
-use kv_core::storage::StorageReply;
-use kv_core::wire::{ClientReply, PeerMessage, Refusal};
+use kv_core::node::{Arrival, Event, NodeConfig};
+use kv_router::{Answer, Call, CallError};
+use kv_types::id::{NodeId, Round};
+use kv_types::op::{Expect, Value, WriteOp, WriteResult};
+use kv_types::storage::StorageReply;
+use kv_types::wire::{ClientReply, PeerMessage, Refusal};
 
 use super::frames::frame;
 use super::support::{Cluster, SHARD, key_of_shard, put_of_shard, write_of_shard};
@@ -31,7 +31,7 @@ fn formed(count: u64) -> (Cluster, NodeId, Vec<NodeId>) {
 }
 
 fn set_full(cluster: &mut Cluster, node: NodeId, is_full: bool) {
-    cluster.input(node, Input::Stored(StorageReply::Space { is_full }));
+    cluster.input(node, Arrival::Stored(StorageReply::Space { is_full }));
     assert_eq!(cluster.node(node).status().is_full, is_full);
     assert_eq!(cluster.events(node).last(), Some(&Event::SpaceChanged { is_full }));
     // A leader hears of it with the next confirmation.
@@ -87,7 +87,7 @@ fn every_confirmation_says_whether_the_disk_is_full() {
     for (boot, version) in [(asked.0, u64::MAX), (asked.0 ^ 1, 1)] {
         let ask = PeerMessage::Confirm { boot, round: asked.1, version, leads: None };
         let ask = frame(&cluster, leader, full, ask);
-        cluster.input(full, Input::Receive(ask));
+        cluster.input(full, Arrival::Receive(ask));
         let last = cluster.sent.iter().rfind(|frame| frame.from == full);
         let answer = last.expect("it answers").messages.iter().find_map(|message| match message {
             PeerMessage::Confirmed(answer) => Some(answer),

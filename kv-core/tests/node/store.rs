@@ -3,15 +3,16 @@
 use std::collections::BTreeMap;
 use std::convert::Infallible;
 
-use kv_core::cluster::Identity;
-use kv_core::id::{LogId, LogIndex, ShardId, Timestamp};
-use kv_core::machine::{Command, Machine, Newest, ReadView, StoredPage};
-use kv_core::op::{Key, KeyRange, PageLimit, Value, WriteOp};
-use kv_core::storage::{
+use kv_types::cluster::Identity;
+use kv_types::id::{LogId, LogIndex, ShardId, Timestamp};
+use kv_types::machine::{Command, Machine, ReadView, StoredPage};
+use kv_types::op::{Key, KeyRange, PageLimit, Value, WriteOp};
+use kv_types::read::Newest;
+use kv_types::storage::{
     Append, Entry, HardState, LogCounters, ReadError, Recovered, RecoveredGroup, StorageDamage,
     StorageReply, StorageRequest,
 };
-use kv_core::values::Datum;
+use kv_types::values::Datum;
 
 /// Every version of every key; none is a deletion.
 #[derive(Clone, Default)]

@@ -3,21 +3,19 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
-use kv_core::client::{
-    Answer, Call, CallError, CallId, Router, RouterConfig, RouterInput, RouterOutput,
-};
-use kv_core::cluster::{ClusterMap, ClusterRecord, Identity, Repair};
-use kv_core::id::{
+use kv_core::node::{Arrival, Event, LeaseConfig, Node, NodeConfig, Output, Start, TimerReason};
+use kv_router::{Answer, Call, CallError, CallId, Router, RouterConfig, RouterInput, RouterOutput};
+use kv_types::cluster::{ClusterMap, ClusterRecord, Identity, Repair};
+use kv_types::id::{
     Address, ClusterId, Epoch, Incarnation, LogId, LogIndex, NodeId, RequestHandle, RequestId,
     SessionId, ShardId, Term, Timestamp,
 };
-use kv_core::level::FormatLevel;
-use kv_core::machine::Transactions;
-use kv_core::node::{Event, Input, LeaseConfig, Node, NodeConfig, Output, Start, TimerReason};
-use kv_core::op::{Key, Value, WriteOp};
-use kv_core::storage::{Read, ReadError, StorageDamage, StorageReply, StorageRequest};
-use kv_core::time::Instant;
-use kv_core::wire::{
+use kv_types::level::FormatLevel;
+use kv_types::machine::Transactions;
+use kv_types::op::{Key, Value, WriteOp};
+use kv_types::storage::{Read, ReadError, StorageDamage, StorageReply, StorageRequest};
+use kv_types::time::Instant;
+use kv_types::wire::{
     self, ClientReply, ClientRequest, Frame, PeerFrame, PeerMessage, RaftMessage, ReplyFrame,
     RequestFrame,
 };
@@ -34,7 +32,7 @@ pub(crate) const UNIX_TIME: Duration = Duration::from_secs(1_767_225_600);
 /// A key of [`SHARD`].
 pub(crate) fn key_of_shard() -> Key {
     let keys = (0..).map(|at| Key::new(format!("k{at}").into_bytes()));
-    let is_there = |key: &Key| kv_core::ring::shard_of(key, 4) == SHARD;
+    let is_there = |key: &Key| kv_types::ring::shard_of(key, 4) == SHARD;
     keys.into_iter().find(is_there).expect("every shard has keys")
 }
 
@@ -234,7 +232,8 @@ impl Cluster {
         self.ahead.remove(&id);
         let unix_time = UNIX_TIME + self.now.saturating_since(Instant::ZERO);
         let node = self.processes.get_mut(&id).and_then(|process| process.node.as_mut());
-        node.expect("it runs").set_unix_time(self.now, unix_time);
+        node.expect("it runs").step(self.now, [Arrival::WallClock(unix_time)]);
+        self.drain(id);
     }
 
     /// Starts a node that has just joined.
@@ -311,11 +310,11 @@ impl Cluster {
         applied.get(&shard).map(|(machine, _)| machine.state_hash()).unwrap_or_default()
     }
 
-    pub(crate) fn input(&mut self, id: NodeId, input: Input) {
+    pub(crate) fn input(&mut self, id: NodeId, input: Arrival) {
         let now = self.now;
         // A node may be a member before its process is there.
         if let Some(Process { node: Some(node), .. }) = self.processes.get_mut(&id) {
-            node.handle(now, input);
+            node.step(now, [input]);
             self.drain(id);
         }
     }
@@ -323,7 +322,7 @@ impl Cluster {
     /// Tells a node that runs its load.
     pub(crate) fn load(&mut self, id: NodeId, load: wire::Load) {
         if let Some(Process { node: Some(node), .. }) = self.processes.get_mut(&id) {
-            node.step(self.now, [kv_core::node::Arrival::Load(load)]);
+            node.step(self.now, [Arrival::Load(load)]);
             self.drain(id);
         }
     }
@@ -331,7 +330,7 @@ impl Cluster {
     /// Lets the store of `id` make what it has applied durable without the log.
     pub(crate) fn flush(&mut self, id: NodeId) {
         let flushed = self.processes.get_mut(&id).unwrap().store.flush();
-        self.input(id, Input::Stored(flushed));
+        self.input(id, Arrival::Stored(flushed));
     }
 
     /// Lets the store of `id` go on.
@@ -340,7 +339,7 @@ impl Cluster {
         let process = self.processes.get_mut(&id).unwrap();
         for request in std::mem::take(&mut process.waiting) {
             let reply = self.processes.get_mut(&id).unwrap().store.execute(request);
-            reply.into_iter().for_each(|reply| self.input(id, Input::Stored(reply)));
+            reply.into_iter().for_each(|reply| self.input(id, Arrival::Stored(reply)));
         }
     }
 
@@ -354,7 +353,7 @@ impl Cluster {
             false
         });
         assert!(!refused.is_empty(), "the store was to read");
-        refused.into_iter().for_each(|reply| self.input(id, Input::Stored(reply)));
+        refused.into_iter().for_each(|reply| self.input(id, Arrival::Stored(reply)));
         self.resume(id);
     }
 
@@ -418,7 +417,7 @@ impl Cluster {
                 Output::Store(request) => {
                     let reply = process.store.execute(request);
                     if let Some(reply) = reply.filter(|_| strike != Strike::Here(false)) {
-                        node.handle(now, Input::Stored(reply));
+                        node.step(now, [Arrival::Stored(reply)]);
                     }
                 }
                 Output::Reply { handle, body } => {
@@ -552,7 +551,7 @@ impl Cluster {
         self.last_handle += 1;
         let handle = RequestHandle(self.last_handle);
         self.requests.insert(handle, (to.clone(), request.correlation));
-        self.input(id, Input::Request { handle, body: request.body });
+        self.input(id, arrival(handle, request.body));
     }
 
     fn deliver_all(&mut self) {
@@ -567,10 +566,10 @@ impl Cluster {
 
     fn take_frame(&mut self, frame: PeerFrame) {
         if self.crash.as_ref().is_none_or(|crash| crash.is_of_sender(&frame)) {
-            return self.input(frame.to, Input::Receive(frame));
+            return self.input(frame.to, Arrival::Receive(frame));
         }
         let taken = frame.clone();
-        let takes = |cluster: &mut Self| cluster.input(taken.to, Input::Receive(taken));
+        let takes = |cluster: &mut Self| cluster.input(taken.to, Arrival::Receive(taken));
         self.with_crash(&Moment::Frame(&frame), takes);
     }
 
@@ -579,7 +578,7 @@ impl Cluster {
         self.last_handle += 1;
         let handle = RequestHandle(self.last_handle);
         self.asked.insert(handle);
-        self.input(id, Input::Request { handle, body });
+        self.input(id, arrival(handle, body));
         handle
     }
 
@@ -589,9 +588,9 @@ impl Cluster {
         self.last_handle += bodies.len() as u64;
         let requests: Vec<_> = (first..).map(RequestHandle).zip(bodies).collect();
         self.asked.extend(requests.iter().map(|(handle, _)| *handle));
-        let inputs = requests.into_iter().map(|(handle, body)| Input::Request { handle, body });
+        let inputs = requests.into_iter().map(|(handle, body)| arrival(handle, body));
         let node = self.processes.get_mut(&id).unwrap().node.as_mut().unwrap();
-        node.handle_all(self.now, inputs);
+        node.step(self.now, inputs);
         self.drain(id);
     }
 
@@ -599,27 +598,30 @@ impl Cluster {
     pub(crate) fn ask_within(
         &mut self,
         id: NodeId,
-        before: Input,
+        before: Arrival,
         body: ClientRequest,
-        after: Input,
+        after: Arrival,
     ) -> RequestHandle {
         self.last_handle += 1;
         let handle = RequestHandle(self.last_handle);
         self.asked.insert(handle);
         let node = self.processes.get_mut(&id).unwrap().node.as_mut().unwrap();
-        node.handle_all(self.now, [before, Input::Request { handle, body }, after]);
+        node.step(self.now, [before, arrival(handle, body), after]);
         self.drain(id);
         handle
     }
 
     /// Asks a node directly, and returns what it answers at once.
     pub(crate) fn request(&mut self, id: NodeId, body: ClientRequest) -> ClientReply {
-        let now = self.now;
+        self.answer_at_once(id, arrival(RequestHandle(u64::MAX), body))
+    }
+
+    /// The same for a request with the highest handle and any context.
+    pub(crate) fn answer_at_once(&mut self, id: NodeId, request: Arrival) -> ClientReply {
         let node = self.processes.get_mut(&id).unwrap().node.as_mut().unwrap();
-        let handle = RequestHandle(u64::MAX);
-        node.handle(now, Input::Request { handle, body });
+        node.step(self.now, [request]);
         match node.poll_output() {
-            Some(Output::Reply { handle: answered, body }) if answered == handle => body,
+            Some(Output::Reply { handle: RequestHandle(u64::MAX), body }) => body,
             other => panic!("expected an answer at once, got {other:?}"),
         }
     }
@@ -642,8 +644,8 @@ impl Cluster {
     ) -> usize {
         let now = self.now;
         let node = self.processes.get_mut(&id).unwrap().node.as_mut().unwrap();
-        node.handle(now, Input::Request { handle: RequestHandle(u64::MAX), body });
-        node.handle(now, Input::Stored(StorageReply::Damaged(damage)));
+        node.step(now, [arrival(RequestHandle(u64::MAX), body)]);
+        node.step(now, [Arrival::Stored(StorageReply::Damaged(damage))]);
         let outputs: Vec<_> = std::iter::from_fn(|| node.poll_output()).collect();
         let is_reply = |output: &&Output| matches!(output, Output::Reply { .. });
         assert_eq!(outputs.iter().filter(is_reply).count(), 1, "a request is answered once");
@@ -671,7 +673,7 @@ impl Cluster {
             for id in ids {
                 if let Some(reason) = due(&self.processes[&id], self.now) {
                     self.timers.push((id, reason));
-                    self.input(id, Input::Timeout);
+                    self.input(id, Arrival::Timeout);
                 }
             }
             if self.router.poll_timeout().is_some_and(|at| at <= self.now) {
@@ -729,4 +731,9 @@ pub(crate) fn check_value(cluster: &mut Cluster, expected: &str) {
     let got = cluster.call(Call::Get { key: key_of_shard() });
     let Ok(Answer::Got(Some(found))) = got else { panic!("{got:?}") };
     assert_eq!(found.value, Value::string(expected.as_bytes().to_vec()));
+}
+
+/// A request with the default context.
+fn arrival(handle: RequestHandle, body: ClientRequest) -> Arrival {
+    Arrival::Request { handle, body, context: Default::default(), waited: Duration::ZERO }
 }

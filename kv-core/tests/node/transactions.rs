@@ -7,14 +7,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use kv_core::client::{Answer, Call, CallError, CallId, TxnHandle, TxnOp};
-use kv_core::id::{Epoch, NodeId, RequestHandle, RequestId, SessionId, ShardId, Timestamp};
-use kv_core::op::{Found, Key, KeyRange, PageLimit, Value, WriteOp};
-use kv_core::ring::shard_of;
-use kv_core::txn::{
+use kv_router::{Answer, Call, CallError, CallId, TxnHandle, TxnOp};
+use kv_types::id::{Epoch, NodeId, RequestHandle, RequestId, SessionId, ShardId, Timestamp};
+use kv_types::op::{Found, Key, KeyRange, PageLimit, Value, WriteOp};
+use kv_types::ring::shard_of;
+use kv_types::txn::{
     AbortReason, Age, Grant, LockMode, OPERATIONS_MAX, Part, RANGES_PER_SHARD_MAX, TxnId, TxnWrite,
 };
-use kv_core::wire::{
+use kv_types::wire::{
     AdminRequest, ClientReply, ClientRequest, OracleMessage, PeerMessage, RaftMessage, Refusal,
     TxnMessage, TxnReply, TxnRequest,
 };
@@ -98,7 +98,7 @@ impl Transactions for Cluster {
     fn is_quiet(&self) -> bool {
         let nodes = (1..=3).map(NodeId);
         nodes.flat_map(|id| (1..=4).map(move |shard| (id, ShardId(shard)))).all(|(id, shard)| {
-            self.unfinished(id, shard) == kv_core::machine::Transactions::default()
+            self.unfinished(id, shard) == kv_types::machine::Transactions::default()
         })
     }
 }

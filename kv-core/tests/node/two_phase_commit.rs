@@ -11,14 +11,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use kv_core::client::{Answer, Call, CallError, CallId, TxnHandle, TxnOp};
-use kv_core::id::{NodeId, ShardId};
-use kv_core::machine::Command;
 use kv_core::node::NodeConfig;
-use kv_core::op::Key;
 use kv_core::raft::Timings;
-use kv_core::storage::{Entry, StorageRequest};
-use kv_core::wire::{
+use kv_router::{Answer, Call, CallError, CallId, TxnHandle, TxnOp};
+use kv_types::id::{NodeId, ShardId};
+use kv_types::machine::Command;
+use kv_types::op::Key;
+use kv_types::storage::{Entry, StorageRequest};
+use kv_types::wire::{
     ClientReply, ClientRequest, OracleMessage, PeerFrame, PeerMessage, RaftMessage, TxnMessage,
     TxnReply, TxnRequest,
 };
@@ -383,7 +383,7 @@ impl Case<'_> {
     }
 }
 
-fn struck_at(cluster: &Cluster) -> Option<kv_core::time::Instant> {
+fn struck_at(cluster: &Cluster) -> Option<kv_types::time::Instant> {
     cluster.crash.as_ref().and_then(|crash| crash.struck_at)
 }
 

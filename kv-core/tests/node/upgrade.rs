@@ -3,12 +3,12 @@
 
 use std::time::Duration;
 
-use kv_core::client::{Answer, Call, CallError};
-use kv_core::id::{Incarnation, NodeId, ShardId};
-use kv_core::level::FormatLevel;
 use kv_core::node::{ConfigError, Event, Node, NodeConfig, Start};
-use kv_core::op::{Value, WriteOp};
-use kv_core::wire::{AdminReply, AdminRequest, ClientRequest, Context, Levels, Priority, Refusal};
+use kv_router::{Answer, Call, CallError};
+use kv_types::id::{Incarnation, NodeId, ShardId};
+use kv_types::level::FormatLevel;
+use kv_types::op::{Value, WriteOp};
+use kv_types::wire::{AdminReply, AdminRequest, ClientRequest, Context, Levels, Priority, Refusal};
 
 use super::cluster::put;
 use super::membership::{admin, join};
@@ -254,7 +254,15 @@ fn background_calls_leave_half_of_the_room_to_others() {
     let (mut cluster, leader, followers) = written();
     let mut background = Context::default();
     background.priority = Priority::Background;
-    assert_eq!(cluster.node(leader).admit(&background, Duration::ZERO), Ok(()));
+    let is_refused = |cluster: &mut Cluster, context: Context| {
+        let (handle, body) = (kv_types::id::RequestHandle(u64::MAX), ClientRequest::Status);
+        let reply = cluster.answer_at_once(
+            leader,
+            kv_core::node::Arrival::Request { handle, body, context, waited: Duration::ZERO },
+        );
+        reply == kv_types::wire::ClientReply::Refused(Refusal::Overloaded)
+    };
+    assert!(!is_refused(&mut cluster, background.clone()));
     followers.into_iter().for_each(|follower| cluster.stop(follower));
     for sequence in 1..=5 {
         let mut write = write_of_shard(sequence);
@@ -263,7 +271,6 @@ fn background_calls_leave_half_of_the_room_to_others() {
         }
         cluster.ask(leader, write);
     }
-    let node = cluster.node(leader);
-    assert_eq!(node.admit(&background, Duration::ZERO), Err(Refusal::Overloaded));
-    assert_eq!(node.admit(&Context::default(), Duration::ZERO), Ok(()));
+    assert!(is_refused(&mut cluster, background));
+    assert!(!is_refused(&mut cluster, Context::default()));
 }

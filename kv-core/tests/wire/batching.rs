@@ -1,9 +1,9 @@
 //! Index reads for several shards travel as one request, and each still gets a reply of its own.
 
-use kv_core::id::{Epoch, ShardId};
-use kv_core::index::{Select, Selection, Shape, Source};
-use kv_core::op::{Key, Page};
-use kv_core::wire::{
+use kv_types::id::{Epoch, ShardId};
+use kv_types::index::{Select, Selection, Shape, Source};
+use kv_types::op::{Key, Page};
+use kv_types::wire::{
     ClientReply, ClientRequest, Context, ReadBatcher, Refusal, ReplyFrame, RequestFrame,
 };
 

@@ -1,28 +1,28 @@
 //! A value for every message of protocol 8. None of them ever changes: their bytes are kept.
 
 use bytes::Bytes;
-use kv_core::cluster::{
-    ClusterMap, ClusterRecord, Member, MemberState, MetaError, RemovedMember, ShardEntry,
-};
 use kv_core::gossip::{
     Delta, Digest, Endpoint, Entry, GossipMessage, Load, MemberState as Believed, Release,
     ShardLead, Update, Value as Told, Want,
 };
-use kv_core::id::{
+use kv_core::node::{PeerStatus, ShardStatus, Status};
+use kv_core::raft::{Configuration, Role};
+use kv_types::cluster::{
+    ClusterMap, ClusterRecord, Member, MemberState, MetaError, RemovedMember, ShardEntry,
+};
+use kv_types::id::{
     Address, ClusterId, Epoch, Generation, Heartbeat, Incarnation, LogId, LogIndex, NodeId,
     RecordVersion, RequestId, Round, SessionId, ShardId, Term, Timestamp,
 };
-use kv_core::machine::SnapshotChunk;
-use kv_core::machine::plan::{Change, Move};
-use kv_core::node::{PeerStatus, ShardStatus, Status};
-use kv_core::op::{
+use kv_types::op::{
     Expect, Found, Key, KeyRange, Page, PageLimit, Row, Value, WriteOp, WriteResult,
 };
-use kv_core::raft::{Configuration, Role};
-use kv_core::ring;
-use kv_core::storage::{LogCounters, SnapshotId, StateHash, StorageDamage};
-use kv_core::txn::{AbortReason, Age, Grant, LockMode, Part, TxnId, TxnOutcome, TxnWrite};
-use kv_core::wire::{
+use kv_types::plan::{Change, Move};
+use kv_types::ring;
+use kv_types::storage::{LogCounters, SnapshotId, StateHash, StorageDamage};
+use kv_types::txn::{AbortReason, Age, Grant, LockMode, Part, TxnId, TxnOutcome, TxnWrite};
+use kv_types::wire::snapshot::SnapshotChunk;
+use kv_types::wire::{
     AdminReply, AdminRequest, ClientReply, ClientRequest, Confirmation, Elsewhere,
     FormationMessage, ForwardMessage, Frame, Hello, HelloRefusal, HelloReply, Issued, Lead,
     LocalIdentity, MapMessage, MapView, NodeRequest, OracleMessage, PeerFrame, PeerHello,

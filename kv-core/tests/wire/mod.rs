@@ -6,15 +6,15 @@ mod releases;
 mod sharing;
 mod unknown;
 
-use kv_core::cluster::{Identity, Repair};
-use kv_core::codec;
-use kv_core::id::{Address, ClusterId, Incarnation, NodeId, ShardId, Timestamp};
-use kv_core::level::FormatLevel;
-use kv_core::machine::{Command, MetaCommand};
-use kv_core::op::{Value, WriteOp};
 use kv_core::oracle::Raise;
-use kv_core::storage::StorageDamage;
-use kv_core::wire::{
+use kv_types::cluster::{Identity, Repair};
+use kv_types::codec;
+use kv_types::id::{Address, ClusterId, Incarnation, NodeId, ShardId, Timestamp};
+use kv_types::level::FormatLevel;
+use kv_types::machine::{Command, MetaCommand};
+use kv_types::op::{Value, WriteOp};
+use kv_types::storage::StorageDamage;
+use kv_types::wire::{
     self, ClientRequest, FrameError, FrameReader, Hello, HelloReply, PeerFrame, PeerHello,
     ReplyFrame, RequestFrame,
 };

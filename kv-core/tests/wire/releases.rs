@@ -6,9 +6,9 @@
 use std::fs;
 use std::path::Path;
 
-use kv_core::codec;
-use kv_core::machine::Command;
-use kv_core::wire::{self, ClientReply, Frame};
+use kv_types::codec;
+use kv_types::machine::Command;
+use kv_types::wire::{self, ClientReply, Frame};
 use serde_json::Value as Json;
 
 /// The values of a file that has one in each line, in hexadecimal.

@@ -1,6 +1,6 @@
 //! Requests that share a frame.
 
-use kv_core::wire::{self, ClientRequest, Context, Frame, RequestFrame, RequestPacker};
+use kv_types::wire::{self, ClientRequest, Context, Frame, RequestFrame, RequestPacker};
 
 fn request(correlation: u64) -> RequestFrame {
     RequestFrame { correlation, body: ClientRequest::Map }

@@ -1,8 +1,8 @@
 //! What a newer program says and this one does not know is told from damage, and costs nothing that
 //! stands beside it.
 
-use kv_core::codec;
-use kv_core::wire::{
+use kv_types::codec;
+use kv_types::wire::{
     self, ClientRequest, FRAME_HEADER_BYTES, Frame, FrameError, FrameReader, PeerFrame,
     PeerMessage, Received, TxnMessage, Unknown,
 };

@@ -13,11 +13,11 @@ use axum::http::{HeaderMap, uri::Authority};
 use axum::routing::get;
 use kv_client::links::SharedPin;
 use kv_client::tls::Tls;
-use kv_core::client::ClusterPin;
-use kv_core::cluster::Member;
-use kv_core::id::ClusterId;
 use kv_core::observe::{Sighting, Sightings};
-use kv_core::wire::{ClientRequest, Hello, RequestFrame};
+use kv_router::ClusterPin;
+use kv_types::cluster::Member;
+use kv_types::id::ClusterId;
+use kv_types::wire::{ClientRequest, Hello, RequestFrame};
 use tokio::sync::Mutex;
 use tokio::time::{Instant, timeout};
 

@@ -4,7 +4,7 @@
 
 use clap::ArgMatches;
 use clap::parser::ValueSource;
-use kv_core::cluster::Identity;
+use kv_types::cluster::Identity;
 
 /// The values that the operator has set. Defaults are left out, because they ask for nothing.
 #[derive(Clone, Copy, Debug, Default)]

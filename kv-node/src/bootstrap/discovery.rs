@@ -6,7 +6,7 @@
 //! Then no member speaks to the node, and its core has nothing to conclude from. So until the node
 //! takes part in a cluster, discovery asks for the map, as clients do, at every address where a
 //! member is or was said to be. The core decides what an answer means
-//! ([`Input::Found`](kv_core::node::Input::Found)).
+//! ([`Arrival::Found`](kv_core::node::Arrival::Found)).
 //!
 //! If the core finds that the cluster has no place for the node, the process ends with an
 //! explanation. Once the node has taken part discovery ends: an operator who removes a running
@@ -19,11 +19,11 @@ use std::time::Duration;
 
 use kv_client::links::SharedPin;
 use kv_client::tls::Tls;
-use kv_core::cluster::ClusterMap;
 use kv_core::gossip::MemberState;
-use kv_core::id::Address;
 use kv_core::node::{PeerStatus, Status};
-use kv_core::wire::{ClientReply, ClientRequest, Hello, LocalIdentity, ReplyFrame, RequestFrame};
+use kv_types::cluster::ClusterMap;
+use kv_types::id::Address;
+use kv_types::wire::{ClientReply, ClientRequest, Hello, LocalIdentity, ReplyFrame, RequestFrame};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{sleep, timeout};
 

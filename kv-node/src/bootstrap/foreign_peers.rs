@@ -9,9 +9,9 @@
 use std::net::IpAddr;
 use std::time::Duration;
 
-use kv_core::id::ClusterId;
 use kv_core::observe::ForeignPeer;
-use kv_core::wire::PeerHello;
+use kv_types::id::ClusterId;
+use kv_types::wire::PeerHello;
 use tokio::sync::watch;
 use tokio::time::Instant;
 

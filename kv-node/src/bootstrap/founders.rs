@@ -26,16 +26,16 @@ use std::{env, fs, io};
 use kv_client::links::SharedPin;
 use kv_client::tls::Tls;
 use kv_client::{CallError, Client, ClientError};
-use kv_core::access::Caller;
-use kv_core::cluster::{Identity, Member, MemberState};
 use kv_core::gossip;
-use kv_core::id::{Address, NodeId};
-use kv_core::keyspace::{Keyspace, Setting};
-use kv_core::machine::plan::Change;
-use kv_core::wire::{
+use kv_storage::vfs::OsVfs;
+use kv_types::access::Caller;
+use kv_types::cluster::{Identity, Member, MemberState};
+use kv_types::id::{Address, NodeId};
+use kv_types::keyspace::{Keyspace, Setting};
+use kv_types::plan::Change;
+use kv_types::wire::{
     AdminReply, AdminRequest, ClientReply, ClientRequest, Hello, Refusal, RequestFrame,
 };
-use kv_storage::vfs::OsVfs;
 use tokio::net::lookup_host;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};

@@ -27,18 +27,18 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kv_client::links::SharedPin;
-use kv_core::access::Caller;
-use kv_core::client::{
+use kv_core::node::Status;
+use kv_router::{
     Answer, Call, CallError, ClusterMismatch, Router, RouterConfig, RouterInput, RouterOutput,
 };
-use kv_core::cluster::{ClusterMap, Identity, Member};
-use kv_core::id::{Address, NodeId};
-use kv_core::keyspace::{Catalog, Setting};
-use kv_core::level::FormatLevel;
-use kv_core::node::Status;
-use kv_core::storage::StorageRequest;
-use kv_core::time::Instant;
-use kv_core::wire::{
+use kv_types::access::Caller;
+use kv_types::cluster::{ClusterMap, Identity, Member};
+use kv_types::id::{Address, NodeId};
+use kv_types::keyspace::{Catalog, Setting};
+use kv_types::level::FormatLevel;
+use kv_types::storage::StorageRequest;
+use kv_types::time::Instant;
+use kv_types::wire::{
     Added, AdminReply, AdminRequest, ClientReply, ClientRequest, Context, Frame, Hello,
     HelloRefusal, HelloReply, Refusal, ReplyFrame, RequestFrame,
 };

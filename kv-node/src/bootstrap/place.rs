@@ -1,8 +1,8 @@
 //! The place of a node in a cluster with [founders](crate::bootstrap::founders).
 
 use kv_client::access::digest_of;
-use kv_core::cluster::Member;
-use kv_core::id::{Address, Incarnation, NodeId};
+use kv_types::cluster::Member;
+use kv_types::id::{Address, Incarnation, NodeId};
 
 /// The lasting identity of a node, whatever its directory.
 #[derive(Clone, Copy, Debug)]

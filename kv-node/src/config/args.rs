@@ -7,7 +7,7 @@ use clap::builder::{PathBufValueParser, TypedValueParser as _};
 use clap::{
     ArgGroup, Args as ClapArgs, CommandFactory as _, FromArgMatches as _, Parser, Subcommand,
 };
-use kv_core::level::FormatLevel;
+use kv_types::level::FormatLevel;
 
 use crate::bootstrap::bootstrap_options::BootstrapOptions;
 use crate::error::NodeError;
@@ -39,7 +39,7 @@ fn with_local_paths(command: clap::Command) -> clap::Command {
 }
 
 fn zone_name(name: &str) -> Result<String, String> {
-    kv_core::zones::check_name(name).map(|()| name.to_owned())
+    kv_types::zones::check_name(name).map(|()| name.to_owned())
 }
 
 fn with_local_path(option: clap::Arg) -> clap::Arg {

@@ -5,13 +5,13 @@ use std::num::NonZero;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use kv_core::client::parse_endpoints;
-use kv_core::cluster::{Identity, Member};
-use kv_core::id::{Address, NodeId};
-use kv_core::level::FormatLevel;
 use kv_core::node::{LeaseConfig, NodeConfig};
 use kv_core::raft::Timings;
 use kv_gate::Sentinel;
+use kv_router::parse_endpoints;
+use kv_types::cluster::{Identity, Member};
+use kv_types::id::{Address, NodeId};
+use kv_types::level::FormatLevel;
 
 use crate::bootstrap::bootstrap_options::BootstrapOptions;
 use crate::bootstrap::place::Place;
@@ -451,7 +451,7 @@ fn resolve(
 
 #[cfg(test)]
 mod tests {
-    use kv_core::id::Incarnation;
+    use kv_types::id::Incarnation;
 
     use super::*;
 

@@ -3,14 +3,14 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use kv_core::id::ShardId;
-use kv_core::index::{Select, Selection};
-use kv_core::machine::Query;
-use kv_core::storage::{Read, StorageRequest};
 use kv_storage::UnknownVersion;
 use kv_storage::engine::{Engine, REST_AFTER};
 use kv_storage::lsm::TreeError;
 use kv_storage::scrub::SCRUB_BYTES;
+use kv_types::id::ShardId;
+use kv_types::index::{Select, Selection};
+use kv_types::machine::Query;
+use kv_types::storage::{Read, StorageRequest};
 
 use super::pace::Pace;
 use super::reads::{EngineWork, LOOK_INTERVAL, Reads};
@@ -256,13 +256,13 @@ fn only_reads(request: &StorageRequest) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use kv_core::id::{Incarnation, LogId, NodeId, RequestId, SessionId, Timestamp};
-    use kv_core::level::FormatLevel;
-    use kv_core::machine::Command;
-    use kv_core::op::{Key, Value, WriteOp};
-    use kv_core::storage::Entry;
     use kv_storage::OpenOptions;
     use kv_storage::vfs::OsVfs;
+    use kv_types::id::{Incarnation, LogId, NodeId, RequestId, SessionId, Timestamp};
+    use kv_types::level::FormatLevel;
+    use kv_types::machine::Command;
+    use kv_types::op::{Key, Value, WriteOp};
+    use kv_types::storage::Entry;
 
     use super::*;
 

@@ -5,11 +5,11 @@ use std::ops::ControlFlow;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use kv_core::id::{LogId, ShardId};
-use kv_core::storage::{Append, StorageReply, WRITE_BYTES_MAX};
 use kv_storage::log::{IDLE_BATCH_AFTER, LogError};
 use kv_storage::scrub::SCRUB_BYTES;
 use kv_storage::writer::LogWriter;
+use kv_types::id::{LogId, ShardId};
+use kv_types::storage::{Append, StorageReply, WRITE_BYTES_MAX};
 
 use super::pace::Pace;
 use super::shared::{Gauge, Part};

@@ -31,15 +31,15 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use kv_core::access::Access;
-use kv_core::cluster::Identity;
-use kv_core::id::Incarnation;
-use kv_core::runs::Runs;
-use kv_core::storage::{Recovered, StorageDamage, StorageReply, StorageRequest};
 use kv_storage::identity::IdentityFile;
 use kv_storage::vfs::{OsVfs, Vfs};
 use kv_storage::writer::LogWriter;
 use kv_storage::{OpenOptions, Opened};
+use kv_types::access::Access;
+use kv_types::cluster::Identity;
+use kv_types::id::Incarnation;
+use kv_types::runs::Runs;
+use kv_types::storage::{Recovered, StorageDamage, StorageReply, StorageRequest};
 use tokio::sync::mpsc::UnboundedSender;
 
 use crate::config::settings::Settings;

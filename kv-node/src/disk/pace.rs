@@ -2,8 +2,8 @@
 
 use std::time::{Duration, Instant, SystemTime};
 
-use kv_core::storage::{StorageDamage, StorageReply};
 use kv_storage::scrub::{self, Scrubbed};
+use kv_types::storage::{StorageDamage, StorageReply};
 
 /// Waiting time when no part is due.
 const FOR_EVER: Duration = Duration::from_secs(24 * 60 * 60);

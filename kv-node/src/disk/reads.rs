@@ -14,9 +14,9 @@ use std::ops::Bound;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use kv_core::id::ShardId;
-use kv_core::storage::{ReadError, StorageReply, StorageRequest};
 use kv_storage::engine::Engine;
+use kv_types::id::ShardId;
+use kv_types::storage::{ReadError, StorageReply, StorageRequest};
 
 use super::Answers;
 use crate::net::replies::{Allowance, Mailbox, MemoryBudget, SMALL_REPLY_BYTES};
@@ -221,12 +221,12 @@ fn refusal(request: &StorageRequest) -> Option<StorageReply> {
 
 #[cfg(test)]
 mod tests {
-    use kv_core::id::{Incarnation, LogIndex, NodeId, RequestHandle, Timestamp};
-    use kv_core::machine::Query;
-    use kv_core::op::Key;
-    use kv_core::storage::Read;
     use kv_storage::vfs::OsVfs;
     use kv_storage::{OpenOptions, Opened};
+    use kv_types::id::{Incarnation, LogIndex, NodeId, RequestHandle, Timestamp};
+    use kv_types::machine::Query;
+    use kv_types::op::Key;
+    use kv_types::storage::Read;
 
     use super::*;
     use crate::net::connection_limit::ConnectionLimit;

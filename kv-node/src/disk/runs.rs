@@ -3,8 +3,8 @@
 use std::sync::{Arc, mpsc};
 use std::thread::{self, JoinHandle};
 
-use kv_core::runs::Runs;
 use kv_storage::vfs::Vfs;
+use kv_types::runs::Runs;
 
 use crate::error::NodeError;
 

@@ -16,8 +16,8 @@ use std::thread;
 use std::time::Duration;
 
 use kv_client::Client;
-use kv_core::access::Access;
-use kv_core::id::{Address, Incarnation, NodeId};
+use kv_types::access::Access;
+use kv_types::id::{Address, Incarnation, NodeId};
 use tokio::net::TcpStream;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot, watch};
 use tokio::task::{JoinSet, LocalSet};

@@ -17,9 +17,9 @@ use std::time::{Duration, SystemTime};
 use bytes::{Buf as _, Bytes};
 use kv_client::links::Links;
 use kv_client::tls::Stream;
-use kv_core::access::{Credentials, Login};
-use kv_core::wire;
 use kv_gate::{ClientId, Config, Gate, Output, Sentinel};
+use kv_types::access::{Credentials, Login};
+use kv_types::wire;
 use tokio::io::{AsyncRead as _, AsyncWrite as _, ReadBuf};
 use tokio::net::TcpListener;
 use tokio::sync::{Notify, watch};
@@ -181,7 +181,7 @@ impl Port {
         };
         self.gate
             .borrow_mut()
-            .set_time(kv_core::time::Instant::ZERO + self.started.elapsed(), unix_time);
+            .set_time(kv_types::time::Instant::ZERO + self.started.elapsed(), unix_time);
     }
 
     fn feed(&self, input: impl FnOnce(&mut Gate)) {
@@ -218,7 +218,7 @@ impl Port {
             }
             self.pass_logins_and_refusals();
             let wake_at = match self.gate.borrow().poll_timeout() {
-                Some(at) => self.started + at.saturating_since(kv_core::time::Instant::ZERO),
+                Some(at) => self.started + at.saturating_since(kv_types::time::Instant::ZERO),
                 None => Instant::now() + FAR_AWAY,
             };
             // An early timeout does no harm, and moving the timer costs a system call.
@@ -268,7 +268,7 @@ impl Port {
                 context.origin = self
                     .security
                     .label(security::Port::Redis, || self.gate.borrow().client_address());
-                let mut via: Option<kv_core::id::Address> = None;
+                let mut via: Option<kv_types::id::Address> = None;
                 self.gate
                     .borrow_mut()
                     .with_router(|router, _| via = router.relay_for(&to, &request).cloned());

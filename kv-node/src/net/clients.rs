@@ -14,8 +14,8 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use kv_core::access::{Caller, Credentials};
-use kv_core::wire::{
+use kv_types::access::{Caller, Credentials};
+use kv_types::wire::{
     ClientReply, ClientRequest, Context, Frame, Received, Refusal, ReplyFrame, RequestFrame,
     Unknown,
 };

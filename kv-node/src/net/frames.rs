@@ -21,7 +21,7 @@ use std::time::Duration;
 
 use bytes::{Buf as _, BytesMut};
 use kv_client::tls::Stream;
-use kv_core::wire::{self, FRAME_HEADER_BYTES, Frame, FrameError, Received};
+use kv_types::wire::{self, FRAME_HEADER_BYTES, Frame, FrameError, Received};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, ReadBuf};
 use tokio::sync::mpsc;
 use tokio::time::timeout;
@@ -334,7 +334,7 @@ pub(crate) use tests::pipe;
 #[cfg(test)]
 mod tests {
     use super::*;
-    use kv_core::wire::{ClientRequest, RequestFrame};
+    use kv_types::wire::{ClientRequest, RequestFrame};
     use tokio::io::{BufWriter, duplex, split};
 
     /// Both ends of a connection without sockets. At most `bytes_max` bytes are on their way, and

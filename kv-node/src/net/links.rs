@@ -9,7 +9,7 @@
 //! process that has died, for whatever reason, so the core need not wait until it notices the
 //! peer's silence.
 //!
-//! A connection that has stopped delivering is closed and made anew, as [`kv_core::connection`] explains.
+//! A connection that has stopped delivering is closed and made anew, as [`kv_types::connection`] explains.
 //! The core is not told that the peer's process has ended, because that is unknown.
 
 use std::collections::BTreeMap;
@@ -19,12 +19,12 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use kv_core::cluster::{ClusterMap, MEMBERS_MAX};
-use kv_core::connection::ATTEMPT_INTERVAL;
-use kv_core::id::{Address, NodeId};
 use kv_core::node::LinkState;
-use kv_core::rng::Rng;
-use kv_core::wire::{Frame, Hello, HelloRefusal, HelloReply, LocalIdentity, PeerFrame, PeerHello};
+use kv_types::cluster::{ClusterMap, MEMBERS_MAX};
+use kv_types::connection::ATTEMPT_INTERVAL;
+use kv_types::id::{Address, NodeId};
+use kv_types::rng::Rng;
+use kv_types::wire::{Frame, Hello, HelloRefusal, HelloReply, LocalIdentity, PeerFrame, PeerHello};
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};

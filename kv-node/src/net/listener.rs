@@ -23,8 +23,8 @@ use std::pin::Pin;
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::Duration;
 
-use kv_core::id::{Incarnation, NodeId};
-use kv_core::wire::{
+use kv_types::id::{Incarnation, NodeId};
+use kv_types::wire::{
     Frame, FrameError, Hello, HelloRefusal, HelloReply, LocalIdentity, PeerFrame, PeerHello,
     Received, Unknown, VERSION_NEWEST, VERSION_OLDEST,
 };
@@ -398,8 +398,8 @@ mod tests {
     use super::*;
     use crate::net::clients::Asked;
     use crate::net::frames::pipe;
-    use kv_core::id::ClusterId;
-    use kv_core::wire::{
+    use kv_types::id::ClusterId;
+    use kv_types::wire::{
         self, ClientReply, ClientRequest, FRAME_BODY_BYTES_MAX, Refusal, ReplyFrame, RequestFrame,
     };
     use tokio::io::AsyncWriteExt as _;

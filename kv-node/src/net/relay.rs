@@ -5,8 +5,8 @@
 use std::time::Duration;
 
 use kv_client::dial::{self, RELAY};
-use kv_core::id::Address;
 use kv_core::node::Status;
+use kv_types::id::Address;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, copy_bidirectional};
 use tokio::net::TcpStream;
 use tokio::time::timeout;

@@ -23,7 +23,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use kv_core::observe::Histogram;
-use kv_core::wire::{self, ClientReply, Frame, ReplyFrame};
+use kv_types::wire::{self, ClientReply, Frame, ReplyFrame};
 use tokio::io::AsyncWriteExt as _;
 use tokio::sync::Notify;
 use tokio::time::timeout;
@@ -437,7 +437,7 @@ mod tests {
     use super::*;
     use crate::net::connection_limit::ConnectionLimit;
     use crate::net::frames::pipe;
-    use kv_core::wire::Refusal;
+    use kv_types::wire::Refusal;
 
     #[tokio::test]
     async fn client_has_memory_again_when_it_has_taken_its_replies() {

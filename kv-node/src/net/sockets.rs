@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use kv_client::dial;
 use kv_client::tls::Tls;
-use kv_core::id::Address;
+use kv_types::id::Address;
 use socket2::{SockRef, TcpKeepalive};
 use tokio::net::TcpStream;
 

@@ -1,9 +1,9 @@
 //! Notices to operators about shards with too few copies.
 
-use kv_core::availability::{Remedy, few_copies_with_zones};
-use kv_core::cluster::ClusterMap;
-use kv_core::id::NodeId;
-use kv_core::zones::Zones;
+use kv_types::availability::{Remedy, few_copies_with_zones};
+use kv_types::cluster::ClusterMap;
+use kv_types::id::NodeId;
+use kv_types::zones::Zones;
 
 /// The last notice, so that a change of the map repeats nothing.
 #[derive(Debug, Default)]

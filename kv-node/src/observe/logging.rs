@@ -11,8 +11,8 @@ use std::sync::mpsc::{self, Receiver, SyncSender};
 use std::thread;
 use std::time::Duration;
 
-use kv_core::id::NodeId;
 use kv_core::observe::{Demotion, SlowOperation, time};
+use kv_types::id::NodeId;
 use tracing_subscriber::EnvFilter;
 
 use super::log_file::{LogFile, Rotation};

@@ -8,15 +8,15 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::time::Duration;
 
-use kv_core::availability::survives;
-use kv_core::cluster::ClusterMap;
 use kv_core::gossip::MemberState;
-use kv_core::id::NodeId;
 use kv_core::node::{ShardStatus, Status};
 use kv_core::observe::{
     BackupStatus, Ending, Histogram, Operation, PeerContact, Report, Stage, Totals,
 };
 use kv_core::raft::Role;
+use kv_types::availability::survives;
+use kv_types::cluster::ClusterMap;
+use kv_types::id::NodeId;
 use prometheus::TextEncoder;
 use prometheus::proto::{self, MetricType};
 

@@ -6,8 +6,8 @@ use std::time::Duration;
 use std::{io, thread};
 
 use kv_client::{Client, blocking};
-use kv_core::access::Caller;
 use kv_transfer::{Cluster, Schedule, Scheduler, Sizes};
+use kv_types::access::Caller;
 
 use crate::config::settings::Settings;
 use crate::security::Security;

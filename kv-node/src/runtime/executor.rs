@@ -23,19 +23,19 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Duration;
 
-use kv_core::access::Access;
-use kv_core::client::ClusterPin;
-use kv_core::cluster::ClusterMap;
-use kv_core::cluster_time::{LAG_WARNING, period};
-use kv_core::id::{ClusterId, NodeId, RequestHandle, ShardId, Term};
-use kv_core::node::{Arrival, Event, Input, LinkState, Node, Output, Status};
+use kv_core::node::{Arrival, Event, LinkState, Node, Output, Status};
 use kv_core::observe::{Host, Span};
 use kv_core::raft::Role;
-use kv_core::storage::{StorageDamage, StorageReply, StorageRequest};
 use kv_core::tables::SerialMap;
-use kv_core::time::Instant;
-use kv_core::wire::{ClientReply, LocalIdentity, PeerFrame, Refusal};
 use kv_gate::IsolationDetector;
+use kv_router::ClusterPin;
+use kv_types::access::Access;
+use kv_types::cluster::ClusterMap;
+use kv_types::cluster_time::{LAG_WARNING, period};
+use kv_types::id::{ClusterId, NodeId, RequestHandle, ShardId, Term};
+use kv_types::storage::{StorageDamage, StorageReply, StorageRequest};
+use kv_types::time::Instant;
+use kv_types::wire::{ClientReply, LocalIdentity, PeerFrame, Refusal};
 use tokio::sync::{OwnedSemaphorePermit, mpsc, oneshot, watch};
 
 use crate::bootstrap::foreign_peers::ForeignPeers;
@@ -97,12 +97,12 @@ struct Arrived {
 }
 
 impl Arrived {
-    fn push(&mut self, input: Input) {
-        self.arrivals.push(input.into());
+    fn push(&mut self, arrival: Arrival) {
+        self.arrivals.push(arrival);
     }
 
     fn store_replied(&mut self, answers: Answers) {
-        self.arrivals.extend(answers.replies.into_iter().map(|reply| Input::Stored(reply).into()));
+        self.arrivals.extend(answers.replies.into_iter().map(Arrival::Stored));
         self.held.extend(answers.held);
     }
 
@@ -292,7 +292,7 @@ impl Executor {
                 () = &mut alarm => self.on_timeout(&mut arrived),
                 Some(answers) = inbox.stored.recv() => arrived.store_replied(answers),
                 Some((peer, state)) = inbox.links.recv() => {
-                    arrived.push(Input::Link { peer, state });
+                    arrived.push(Arrival::Link { peer, state });
                 }
                 1.. = inbox.peers.recv_many(&mut arrived.frames, STEP_INPUT_MAX) => {}
                 1.. = inbox.clients.recv_many(&mut arrived.asked, STEP_INPUT_MAX), if has_budget => {}
@@ -309,7 +309,7 @@ impl Executor {
                     let _ = reply.send(self.account());
                     continue;
                 }
-                Some(map) = inbox.maps.recv() => arrived.push(Input::Found(map)),
+                Some(map) = inbox.maps.recv() => arrived.push(Arrival::Found(map)),
                 Some(report) = inbox.handovers.recv() => {
                     self.handed_over = Some(report);
                     arrived.arrivals.push(Arrival::Stopping);
@@ -399,7 +399,7 @@ impl Executor {
             .reaps
             .send_if_modified(|old| std::mem::replace(old, duty).is_some() != old.is_some());
         self.check_isolation();
-        arrived.push(Input::Timeout);
+        arrived.push(Arrival::Timeout);
     }
 
     /// Runs on the core's timer and wakes the frontends only for a change, so an idle node makes no extra system calls.
@@ -502,7 +502,7 @@ impl Executor {
         if !arrived.asked.is_empty() {
             self.spinning.on_asked(now);
         }
-        arrived.arrivals.extend(arrived.frames.drain(..).map(|frame| Input::Receive(frame).into()));
+        arrived.arrivals.extend(arrived.frames.drain(..).map(Arrival::Receive));
         arrived.arrivals.extend(arrived.asked.drain(..).map(|asked| self.on_asked(now, asked)));
         // The wall clock jumps when it is corrected, or when a suspended machine resumes.
         let wall_clock = iter::once(Arrival::WallClock(unix_time()));
@@ -568,7 +568,7 @@ impl Executor {
 
     fn feed_answers(&mut self) {
         while let Some(reply) = self.answers.pop_front() {
-            self.node.step(self.clock.now(), [Input::Stored(reply).into()]);
+            self.node.step(self.clock.now(), [Arrival::Stored(reply)]);
             self.drain_outputs();
         }
     }

@@ -3,8 +3,8 @@
 use std::num::NonZero;
 use std::time::Duration;
 
-use kv_core::time::Instant;
-use kv_core::wire::Load;
+use kv_types::time::Instant;
+use kv_types::wire::Load;
 use rustix::time::{ClockId, clock_gettime};
 
 /// The time between two measurements.

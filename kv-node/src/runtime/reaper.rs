@@ -3,10 +3,10 @@
 use std::sync::Arc;
 
 use kv_client::Client;
-use kv_core::access::{Caller, UserId};
-use kv_core::id::{Address, KeyspaceId};
-use kv_core::keyspace::Catalog;
-use kv_core::revision;
+use kv_types::access::{Caller, UserId};
+use kv_types::id::{Address, KeyspaceId};
+use kv_types::keyspace::Catalog;
+use kv_types::revision;
 use tokio::sync::watch;
 
 use crate::security::Security;

@@ -12,15 +12,14 @@ use std::pin::Pin;
 use std::sync::Arc;
 
 use kv_client::tls::Tls;
-use kv_core::cluster::Identity;
-use kv_core::id::NodeId;
 use kv_core::node::{Node, NodeConfig};
-use kv_core::wire::LocalIdentity;
+use kv_types::cluster::Identity;
+use kv_types::id::NodeId;
+use kv_types::wire::LocalIdentity;
 use tokio::runtime::Runtime;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::JoinHandle;
 
-use crate::admin;
 use crate::bootstrap::discovery::Discovery;
 use crate::bootstrap::foreign_peers::ForeignPeers;
 use crate::bootstrap::founders;
@@ -28,7 +27,6 @@ use crate::bootstrap::join::Joiner;
 use crate::bootstrap::place::Place;
 use crate::config::args::StartArgs;
 use crate::config::settings::Settings;
-use crate::disk;
 use crate::error::NodeError;
 use crate::frontends::{Availability, Frontends};
 use crate::net::clients::Clients;
@@ -44,6 +42,7 @@ use crate::runtime::memory::Share;
 use crate::runtime::shutdown::{Phase, Shutdown};
 use crate::runtime::{random, stop};
 use crate::security::{Audit, Certificates, Security};
+use crate::{admin, disk};
 
 /// Limit of peer frames that wait for the executor. Few: each can be large, and waiting ones grow
 /// stale.

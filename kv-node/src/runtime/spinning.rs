@@ -9,7 +9,7 @@ use std::future::pending;
 use std::num::NonZero;
 use std::time::Duration;
 
-use kv_core::time::Instant;
+use kv_types::time::Instant;
 
 use crate::runtime::clock::Clock;
 use crate::runtime::scheduling::{Scheduling, give_way, pass};

@@ -60,7 +60,7 @@ mod own {
 
     /// Makes the system end a connection whose bytes stay undelivered.
     pub(crate) fn limit_undelivered(stream: &TcpStream) -> io::Result<()> {
-        SockRef::from(stream).set_tcp_user_timeout(kv_core::connection::undelivered_max())
+        SockRef::from(stream).set_tcp_user_timeout(kv_types::connection::undelivered_max())
     }
 }
 

@@ -12,7 +12,7 @@ use std::sync::mpsc::{self, SyncSender};
 use std::time::{Duration, Instant, SystemTime};
 use std::{fmt, thread};
 
-use kv_core::access::Act;
+use kv_types::access::Act;
 use serde_json::{Value, json};
 
 use super::Origin;

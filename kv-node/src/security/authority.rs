@@ -175,7 +175,7 @@ fn of_node(hosts: &str, days: u32) -> Result<(String, CertificateParams), NodeEr
 }
 
 fn of_user(name: &str, days: u32) -> Result<(String, CertificateParams), NodeError> {
-    kv_core::access::check_name(name).map_err(|error| mistake(format!("--user: {error}")))?;
+    kv_types::access::check_name(name).map_err(|error| mistake(format!("--user: {error}")))?;
     Ok((format!("{name}.user"), params(name, days)))
 }
 

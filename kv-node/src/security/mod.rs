@@ -1,6 +1,6 @@
 //! The ways in: TLS on all ports, logins, and the audit.
 //!
-//! This part finds out who is on a connection. The core decides what they may do ([`kv_core::access`]).
+//! This part finds out who is on a connection. The core decides what they may do ([`kv_types::access`]).
 //!
 //! - [`certificates`]: the node's own, and their renewal. [`authority`]: `kv-node tls`, which makes some.
 //! - [`loaded`]: their validation. [`trust`]: the certificates of open connections. [`x509`]: parsing.
@@ -27,9 +27,9 @@ use std::time::Duration;
 use kv_client::access::Options;
 use kv_client::links::SharedPin;
 use kv_client::tls::{NODE_NAME_DEFAULT, Stream, Tls, TlsFiles};
-use kv_core::access::{Access, Meters, UserId};
-use kv_core::client::ClusterPin;
 use kv_core::observe::Ports;
+use kv_router::ClusterPin;
+use kv_types::access::{Access, Meters, UserId};
 use tokio::io::AsyncWriteExt as _;
 use tokio::net::TcpStream;
 use tokio::sync::watch;
@@ -87,7 +87,7 @@ pub(crate) struct SecurityArgs {
     /// impersonate a node.
     #[arg(long, requires = "certificates")]
     pub(crate) allow_plain: bool,
-    /// Also accept clients without TLS, such as those of older releases. They act as the user 'anonymous'.
+    /// Also accept clients without TLS. They act as the user 'anonymous'.
     #[arg(long, requires = "certificates")]
     allow_plain_clients: bool,
     /// Audit log of administrative actions, failed logins and denied requests, as JSON lines. Default:

@@ -17,8 +17,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
 use kv_client::access::{digest_of, hash_with_salt};
-use kv_core::access::{Access, Credentials, Login, PasswordHash, UserId};
-use kv_core::wire::Refusal;
+use kv_types::access::{Access, Credentials, Login, PasswordHash, UserId};
+use kv_types::wire::Refusal;
 use tokio::sync::{Mutex as Line, OwnedMutexGuard, Semaphore};
 use tokio::time::error::Elapsed;
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};

@@ -8,8 +8,8 @@ use axum::http::header::AUTHORIZATION;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use kv_client::access::digest_of;
-use kv_core::access::{ANONYMOUS, Access, Act, Credentials, Login};
-use kv_core::wire::Refusal;
+use kv_types::access::{ANONYMOUS, Access, Act, Credentials, Login};
+use kv_types::wire::Refusal;
 use tokio::time::Instant;
 
 use super::passwords::{locked, wrong};
@@ -123,7 +123,7 @@ impl Visitor {
         let Some(user) = access.user(login).filter(|user| user.is_rate_limited()) else {
             return Ok(());
         };
-        let now = kv_core::time::Instant::ZERO + self.security.started.elapsed();
+        let now = kv_types::time::Instant::ZERO + self.security.started.elapsed();
         let mut meters = locked(&self.security.meters);
         meters
             .allowance(now, (login.user, user))

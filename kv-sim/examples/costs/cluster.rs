@@ -9,19 +9,19 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
-use kv_core::client::{Answer, Call, Router, RouterConfig, RouterInput, RouterOutput};
-use kv_core::id::{Address, Incarnation, NodeId, RequestHandle, ShardId};
-use kv_core::node::{Input, Node, NodeConfig, Output, Start};
+use kv_core::node::{Arrival, Node, NodeConfig, Output, Start};
 use kv_core::raft::Role;
-use kv_core::storage::{StorageReply, StorageRequest};
-use kv_core::time::Instant;
-use kv_core::wire::{self, AdminRequest, Frame, ReplyFrame};
 use kv_gate::{ClientId, Gate, Reply};
+use kv_router::{Answer, Call, Router, RouterConfig, RouterInput, RouterOutput};
 use kv_storage::engine::Engine;
 use kv_storage::identity::IdentityFile;
 use kv_storage::vfs::{OsVfs, Vfs};
 use kv_storage::writer::LogWriter;
 use kv_storage::{OpenOptions, Opened};
+use kv_types::id::{Address, Incarnation, NodeId, RequestHandle, ShardId};
+use kv_types::storage::{StorageReply, StorageRequest};
+use kv_types::time::Instant;
+use kv_types::wire::{self, AdminRequest, Frame, ReplyFrame};
 
 /// The number of the client among the nodes.
 const CLIENT: u64 = 0;
@@ -160,9 +160,9 @@ impl Cluster {
     }
 
     /// Gives a node an input, and carries out what the node wants.
-    fn handle(&mut self, number: u64, input: Input) -> anyhow::Result<()> {
+    fn handle(&mut self, number: u64, input: Arrival) -> anyhow::Result<()> {
         let server = self.servers.get_mut(&number).context("there is no such node")?;
-        server.node.step(self.now, [input.into()]);
+        server.node.step(self.now, [input]);
         while let Some(output) = server.node.poll_output() {
             let (to, frame) = match output {
                 Output::Send(frame) => (frame.to.0, Frame::Peer(frame)),
@@ -171,7 +171,7 @@ impl Cluster {
                 }
                 Output::Store(request) => {
                     for reply in server.store(request)? {
-                        server.node.step(self.now, [Input::Stored(reply).into()]);
+                        server.node.step(self.now, [Arrival::Stored(reply)]);
                     }
                     continue;
                 }
@@ -233,10 +233,12 @@ impl Cluster {
             self.frame_counts[usize::try_from(to)?] += 1;
             self.byte_count += bytes.len();
             match wire::decode(&bytes)? {
-                Frame::Peer(frame) => self.handle(to, Input::Receive(frame))?,
+                Frame::Peer(frame) => self.handle(to, Arrival::Receive(frame))?,
                 Frame::Request(request) | Frame::RequestWith(request, _) => {
                     let handle = RequestHandle(request.correlation);
-                    self.handle(to, Input::Request { handle, body: request.body })?;
+                    let (body, context, waited) =
+                        (request.body, Default::default(), Default::default());
+                    self.handle(to, Arrival::Request { handle, body, context, waited })?;
                 }
                 Frame::Reply(reply) => {
                     self.route(Some(RouterInput::Receive { from: address(from), reply }))?;
@@ -265,7 +267,7 @@ impl Cluster {
             self.now = self.now.max(at);
             match number {
                 Some(CLIENT) => self.route(Some(RouterInput::Timeout))?,
-                Some(number) => self.handle(number, Input::Timeout)?,
+                Some(number) => self.handle(number, Arrival::Timeout)?,
                 None => {}
             }
         }

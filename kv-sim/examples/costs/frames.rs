@@ -4,7 +4,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
-use kv_core::id::ShardId;
+use kv_types::id::ShardId;
 
 use crate::cluster::{Cluster, Shape};
 use crate::{DELAY, USUAL, key, put};

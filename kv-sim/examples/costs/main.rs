@@ -14,11 +14,11 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::bail;
-use kv_core::client::Call;
-use kv_core::id::ShardId;
-use kv_core::op::{Key, Value, WriteOp};
-use kv_core::ring::shard_of;
-use kv_core::txn::{Age, TxnWrite};
+use kv_router::Call;
+use kv_types::id::ShardId;
+use kv_types::op::{Key, Value, WriteOp};
+use kv_types::ring::shard_of;
+use kv_types::txn::{Age, TxnWrite};
 
 use crate::cluster::{Cluster, Shape};
 

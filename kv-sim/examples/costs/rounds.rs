@@ -6,9 +6,9 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::Context as _;
-use kv_core::client::{Call, TxnOp, TxnOptions};
-use kv_core::op::Key;
-use kv_core::txn::Age;
+use kv_router::{Call, TxnOp, TxnOptions};
+use kv_types::op::Key;
+use kv_types::txn::Age;
 
 use crate::cluster::{Cluster, Shape};
 use crate::{DELAY, USUAL, batch, keys, put, value};

@@ -2,7 +2,7 @@
 
 use std::cell::RefCell;
 
-use kv_core::marks::{self, Mark, NAMES};
+use kv_types::marks::{self, Mark, NAMES};
 
 use crate::engine::{Check, Step, Violation};
 

@@ -69,7 +69,7 @@ impl Protocol for KvProtocol {
     }
 
     fn mutants(&self) -> &[Mutant] {
-        if kv_core::mutants::compiled_in() { mutants::ALL } else { &[] }
+        if kv_types::mutants::compiled_in() { mutants::ALL } else { &[] }
     }
 }
 
@@ -108,8 +108,8 @@ fn activate(mutant: Option<&str>) -> Result<Mutants, String> {
 
     let of_storage = mutant.and_then(StorageMutant::from_id);
     match mutant.filter(|_| of_storage.is_none()) {
-        None => kv_core::mutants::activate(None),
-        Some(id) if mutants::exists(id) => kv_core::mutants::activate_id(id),
+        None => kv_types::mutants::activate(None),
+        Some(id) if mutants::exists(id) => kv_types::mutants::activate_id(id),
         Some(id) => return Err(format!("no mutant {id}")),
     }
     Ok(of_storage.map_or(Mutants::NONE, Mutants::only))

@@ -2,12 +2,13 @@
 //!
 //! Mutants of the storage that are not here are found by its own tests.
 
-use kv_core::mutants::Mutant as Core;
 use kv_etcd::mutants::Mutant as Etcd;
 use kv_gate::mutants::Mutant as Gate;
 use kv_sql::mutants::Mutant as Sql;
 use kv_storage::mutants::Mutant as Storage;
 use kv_transfer::mutants::Mutant as Transfer;
+use kv_types::mutants::Mutant as Core;
+use kv_watch::mutants::Mutant as Watch;
 
 use crate::protocol::Mutant;
 
@@ -101,11 +102,11 @@ pub(super) const ALL: &[Mutant] = mutants! {
     Core::NewcomerPlacedWithoutZone: "zones/members", 0, "zones";
     Core::PreferredZoneIgnored: "zones/near", 0, "zones";
     Core::ReadsIgnoreDistance: "zones/near", 0, "goals";
-    Core::BasePruned: "recovery/bucket", 0, "restore-points";
-    Core::ChangeFileSkipped: "recovery/bucket", 1, "restore-points";
-    Core::FeedGapIgnored: "recovery/bucket", 2, "restore-points";
-    Core::UnverifiedBackupKept: "recovery/bucket", 1, "restore-points";
-    Core::UndeleteOverwrites: "recovery/bucket", 0, "undelete";
+    Transfer::BasePruned: "recovery/bucket", 0, "restore-points";
+    Transfer::ChangeFileSkipped: "recovery/bucket", 1, "restore-points";
+    Transfer::FeedGapIgnored: "recovery/bucket", 2, "restore-points";
+    Transfer::UnverifiedBackupKept: "recovery/bucket", 1, "restore-points";
+    Transfer::UndeleteOverwrites: "recovery/bucket", 0, "undelete";
     Core::SkippedKeyMissing: "txn/batched-reads", 0, "batched-reads";
     Core::BatchMixesCallers: "access/races", 0, "rights";
     Core::SessionTokenIgnored: "txn/sessions", 0, "session-guarantees";
@@ -158,19 +159,19 @@ pub(super) const ALL: &[Mutant] = mutants! {
     Core::HoldIgnored: "operations/backup", 0, "backups";
     Core::HeldVersionsCollected: "operations/backup", 0, "backups";
     Core::BackwardPageSkipsKey: "operations/backup", 0, "backups";
-    Core::OldestFileCounts: "operations/transfer", 0, "restores";
-    Core::BackupChecksumIgnored: "operations/transfer", 1, "restores";
-    Core::ElementsReadLate: "operations/transfer", 0, "restores";
-    Core::PageSkipsName: "operations/transfer", 1, "restores";
+    Transfer::OldestFileCounts: "operations/transfer", 0, "restores";
+    Transfer::BackupChecksumIgnored: "operations/transfer", 1, "restores";
+    Transfer::ElementsReadLate: "operations/transfer", 0, "restores";
+    Transfer::PageSkipsName: "operations/transfer", 1, "restores";
     Core::HoldNotRenewed: "operations/slow-backup", 0, "restores";
-    Core::SettingsBeforeKeys: "operations/transfer", 0, "restores";
-    Core::SettingsBeforeParticipants: "regression/late-participant", 24, "restores";
-    Core::RestoreOverKeys: "operations/transfer", 0, "restores";
-    Core::ListNotTrimmed: "operations/transfer", 1, "imports";
-    Core::BookmarkBeforeRound: "operations/transfer", 0, "imports";
-    Core::ReplacedRecordsWritten: "regression/repeated-round", 4, "imports";
-    Core::LastSiblingOnly: "operations/transfer", 0, "imports";
-    Core::StoredKindsIgnored: "operations/transfer", 0, "imports";
+    Transfer::SettingsBeforeKeys: "operations/transfer", 0, "restores";
+    Transfer::SettingsBeforeParticipants: "regression/late-participant", 24, "restores";
+    Transfer::RestoreOverKeys: "operations/transfer", 0, "restores";
+    Transfer::ListNotTrimmed: "operations/transfer", 1, "imports";
+    Transfer::BookmarkBeforeRound: "operations/transfer", 0, "imports";
+    Transfer::ReplacedRecordsWritten: "regression/repeated-round", 4, "imports";
+    Transfer::LastSiblingOnly: "operations/transfer", 0, "imports";
+    Transfer::StoredKindsIgnored: "operations/transfer", 0, "imports";
     Core::StageLeftOut: "operations/diagnosis", 0, "panic";
     Core::SyncCountsAsMajority: "operations/diagnosis", 0, "diagnosis";
     Core::PutKeepsExpiry: "values/expiry", 0, "typed-values";
@@ -209,17 +210,17 @@ pub(super) const ALL: &[Mutant] = mutants! {
     Core::IndexBatchPassesPrepared: "index/batches", 0, "indexes";
     Core::OwnDuplicateIgnored: "index/races", 0, "unique";
     Core::LookupIgnoresOwnWrites: "index/races", 0, "indexes";
-    Core::BoundOffByOne: "sql/races", 1, "queries";
-    Core::LimitBeforeFilter: "sql/races", 2, "queries";
+    Sql::BoundOffByOne: "sql/races", 1, "queries";
+    Sql::LimitBeforeFilter: "sql/races", 2, "queries";
     Core::NullIsFalseUnderNot: "sql/races", 0, "queries";
-    Core::TimestampPerPage: "sql/races", 0, "sums";
-    Core::PrefixUnlocked: "sql/races", 1, "sums";
-    Core::QueryIgnoresOwnWrites: "sql/races", 0, "sums";
+    Sql::TimestampPerPage: "sql/races", 0, "sums";
+    Sql::PrefixUnlocked: "sql/races", 1, "sums";
+    Sql::QueryIgnoresOwnWrites: "sql/races", 0, "sums";
     Core::PartialSumReplaces: "sql/races", 2, "sums";
     Core::QueryShowsExpired: "sql/races", 0, "queries";
-    Core::SpansAscend: "sql/races", 0, "queries";
-    Core::HalfStatementCommits: "sql/races", 0, "sums";
-    Core::MixedBatch: "access/races", 0, "rights";
+    Sql::SpansAscend: "sql/races", 0, "queries";
+    Sql::HalfStatementCommits: "sql/races", 0, "sums";
+    Gate::MixedBatch: "access/races", 0, "rights";
     Core::KeptRowsShared: "access/races", 0, "rights";
     Core::RangeEndUnchecked: "access/races", 0, "rights";
     Core::ScriptMarkUnchecked: "access/races", 0, "rights";
@@ -237,57 +238,57 @@ pub(super) const ALL: &[Mutant] = mutants! {
     Core::OrphanIndexStays: "index/forms", 0, "convergence";
     Core::MarkPassesPrepared: "feed/races", 0, "feed";
     Core::MarkNotAwaited: "feed/races", 0, "feed";
-    Core::WatchPassesShard: "feed/races", 0, "feed";
-    Core::CursorTooFar: "feed/races", 0, "feed";
+    Watch::WatchPassesShard: "feed/races", 0, "feed";
+    Watch::CursorTooFar: "feed/races", 0, "feed";
     Core::PageSkipsChange: "feed/races", 0, "feed";
     Core::SweepWithoutChange: "feed/races", 0, "feed";
     Core::WriteHidesExpiry: "feed/races", 0, "feed";
     Core::FloorUnchecked: "feed/races", 0, "feed";
     Core::FeedFromTheBeginning: "feed/races", 0, "feed";
-    Core::RenewalAfterEnd: "locks/races", 0, "leases";
-    Core::ReaperIgnoresRenewal: "locks/races", 1, "leases";
-    Core::ReaperIgnoresVersion: "locks/races", 0, "leases";
-    Core::AttachedAfterEnd: "locks/races", 0, "leases";
-    Core::GuardTakesNoLock: "locks/races", 0, "locks";
-    Core::WaiterJumpsLine: "locks/races", 0, "locks";
-    Core::InvalidationOvertakes: "feed/caches", 0, "redis-caches";
+    Watch::RenewalAfterEnd: "locks/races", 0, "leases";
+    Watch::ReaperIgnoresRenewal: "locks/races", 1, "leases";
+    Watch::ReaperIgnoresVersion: "locks/races", 0, "leases";
+    Watch::AttachedAfterEnd: "locks/races", 0, "leases";
+    Watch::GuardTakesNoLock: "locks/races", 0, "locks";
+    Watch::WaiterJumpsLine: "locks/races", 0, "locks";
+    Gate::InvalidationOvertakes: "feed/caches", 0, "redis-caches";
     Core::AppendUnbounded: "raft/large-values", 0, "limits";
     Core::OwnLogKept: "eventual/crashes", 0, "convergence";
-    Core::WatchIgnored: "redis/crashes", 0, "strict-serializability";
-    Core::UnknownRunsAgain: "redis/partitions", 4, "strict-serializability";
-    Core::ReadsApart: "redis/moves", 0, "strict-serializability";
-    Core::FailedBatchAnswered: "redis/partitions", 0, "strict-serializability";
-    Core::MoveApart: "redis/commands", 0, "redis-commands";
-    Core::ArrivedCommandsDropped: "redis/commands", 2, "redis-commands";
-    Core::GoneClientPops: "redis/commands", 0, "redis-commands";
-    Core::WaitEndsEarly: "redis/commands", 0, "redis-blocking";
-    Core::UnseenKeyEmpty: "regression/key-left-unseen", 4, "redis-blocking";
+    Gate::WatchIgnored: "redis/crashes", 0, "strict-serializability";
+    Gate::UnknownRunsAgain: "redis/partitions", 4, "strict-serializability";
+    Gate::ReadsApart: "redis/moves", 0, "strict-serializability";
+    Gate::FailedBatchAnswered: "redis/partitions", 0, "strict-serializability";
+    Gate::MoveApart: "redis/commands", 0, "redis-commands";
+    Gate::ArrivedCommandsDropped: "redis/commands", 2, "redis-commands";
+    Gate::GoneClientPops: "redis/commands", 0, "redis-commands";
+    Gate::WaitEndsEarly: "redis/commands", 0, "redis-blocking";
+    Gate::UnseenKeyEmpty: "regression/key-left-unseen", 4, "redis-blocking";
     Core::PrepareWakesNobody: "redis/commands", 3, "redis-blocking";
     Core::TurnWaitsForTick: "redis/commands", 1, "redis-blocking";
     Core::MessageCopyDelivered: "redis/topics-faults", 0, "redis-topics";
     Core::MessagesReversed: "redis/topics", 0, "redis-topics";
-    Core::PublishedBeforeCommit: "redis/topics", 0, "redis-topics";
-    Core::SubscribedBeforeHeard: "redis/topics", 6, "redis-topics";
-    Core::PatternHearsAll: "redis/topics", 0, "redis-topics";
-    Core::IsolatedNodeNamesItself: "gray/redis-node-cut-off", 0, "redis-failover";
-    Core::BlockedBeforeHeard: "regression/listed-before-heard", 161, "queue-order";
+    Gate::PublishedBeforeCommit: "redis/topics", 0, "redis-topics";
+    Gate::SubscribedBeforeHeard: "redis/topics", 6, "redis-topics";
+    Gate::PatternHearsAll: "redis/topics", 0, "redis-topics";
+    Gate::IsolatedNodeNamesItself: "gray/redis-node-cut-off", 0, "redis-failover";
+    Gate::BlockedBeforeHeard: "regression/listed-before-heard", 161, "queue-order";
     Core::LineOutOfOrder: "redis/queue", 0, "queue-order";
     Core::LineWithoutGrace: "redis/queue", 1, "queue-order";
     Core::DraftForgetsUpdate: "redis/commands", 0, "redis-commands";
     Core::DraftsKeptOverRetry: "redis/crashes", 0, "strict-serializability";
     Core::UsedKeyFreed: "redis/crashes", 10, "strict-serializability";
     Core::FetchLocksFirstKey: "redis/crashes", 2, "strict-serializability";
-    Core::AnsweredBeforeGroup: "redis/moves", 4, "strict-serializability";
-    Core::MemberRunsTwice: "redis/crashes", 0, "strict-serializability";
+    Gate::AnsweredBeforeGroup: "redis/moves", 4, "strict-serializability";
+    Gate::MemberRunsTwice: "redis/crashes", 0, "strict-serializability";
     Core::DraftsUnconfirmed: "zoo/frozen-scripts", 0, "strict-serializability";
-    Core::BatchDropsLifetime: "redis/commands", 1, "redis-commands";
-    Core::CrowdAwaitedForEver: "redis/crowds", 0, "convergence";
-    Core::SharingIgnoresFeed: "redis/sharing", 0, "redis-sharing";
-    Core::SharingIgnoresUnique: "redis/sharing", 0, "redis-sharing";
-    Core::PopsShareSeed: "redis/sharing", 0, "redis-sharing";
-    Core::LateMemberOldClock: "redis/sharing", 0, "redis-sharing";
-    Core::PublishedUnordered: "redis/sharing", 1, "redis-sharing";
-    Core::SlowScriptNotUndone: "redis/sharing", 0, "redis-sharing";
+    Gate::BatchDropsLifetime: "redis/commands", 1, "redis-commands";
+    Gate::CrowdAwaitedForEver: "redis/crowds", 0, "convergence";
+    Gate::SharingIgnoresFeed: "redis/sharing", 0, "redis-sharing";
+    Gate::SharingIgnoresUnique: "redis/sharing", 0, "redis-sharing";
+    Gate::PopsShareSeed: "redis/sharing", 0, "redis-sharing";
+    Gate::LateMemberOldClock: "redis/sharing", 0, "redis-sharing";
+    Gate::PublishedUnordered: "redis/sharing", 1, "redis-sharing";
+    Gate::SlowScriptNotUndone: "redis/sharing", 0, "redis-sharing";
     Core::SpreadJudgedAlone: "leaders/spread", 0, "leaders";
     Core::SpreadNotTold: "leaders/decisions", 5, "leader-placement";
     Core::MovedBeforePause: "leaders/decisions", 0, "leader-placement";
@@ -321,10 +322,10 @@ pub(super) const ALL: &[Mutant] = mutants! {
     Core::SnapshotNotPipelined: "gray/distant-snapshot", 0, "goals";
     Core::RelayUnused: "gray/leader-unreachable", 0, "goals";
     Core::StopsWithoutHandover: "gray/rolling-restart", 0, "goals";
-    Core::ReaperTrustsClusterTime: "locks/outages", 0, "leases";
-    Core::ReaperAwaitsAllExpiries: "locks/races", 0, "leases";
-    Core::DroppedKeyOutlivesLease: "locks/races", 0, "leases";
-    Core::UnreadableIsNull: "sql/races", 0, "writes";
+    Watch::ReaperTrustsClusterTime: "locks/outages", 0, "leases";
+    Watch::ReaperAwaitsAllExpiries: "locks/races", 0, "leases";
+    Watch::DroppedKeyOutlivesLease: "locks/races", 0, "leases";
+    Sql::UnreadableIsNull: "sql/races", 0, "writes";
     Sql::WritersNotQueued: "sql/writers", 0, "sql-writers";
     Sql::HolderNotRechecked: "sql/upserts", 0, "sql-upserts";
     Sql::AbsenceNotClaimed: "sql/upserts", 0, "sql-upserts";
@@ -338,13 +339,13 @@ pub(super) const ALL: &[Mutant] = mutants! {
     Gate::ScriptDeleteIgnoresExpiry: "redis/expiry", 0, "redis-expiry";
     Gate::CopyKeepsExpiredField: "redis/expiry", 0, "redis-expiry";
     Core::OtherRulesServe: "index/forms", 0, "indexes";
-    Core::UpdateClearsTtl: "features/calm", 0, "features";
-    Core::UnknownCommitRetried: "features/calm", 0, "features";
-    Core::FailedTransactionForgotten: "features/calm", 0, "features";
-    Core::RenamedKeyspaceLosesTables: "features/calm", 0, "features";
-    Core::LeaseEndSkipsRecheck: "features/calm", 1, "features";
-    Core::BackupKeepsLeasedKeys: "features/calm", 0, "features";
-    Core::RestoredIndexNotUnique: "features/calm", 1, "features";
+    Sql::UpdateClearsTtl: "features/calm", 0, "features";
+    Sql::UnknownCommitRetried: "features/calm", 0, "features";
+    Sql::FailedTransactionForgotten: "features/calm", 0, "features";
+    Sql::RenamedKeyspaceLosesTables: "features/calm", 0, "features";
+    Watch::LeaseEndSkipsRecheck: "features/calm", 1, "features";
+    Transfer::BackupKeepsLeasedKeys: "features/calm", 0, "features";
+    Transfer::RestoredIndexNotUnique: "features/calm", 1, "features";
     Core::PersistAlwaysWrites: "features/calm", 0, "features";
     Core::RejectedWriteCounts: "features/calm", 0, "features";
     Core::KeysOnlyFeedHasValues: "features/calm", 0, "features";
@@ -374,10 +375,10 @@ pub(super) const ALL: &[Mutant] = mutants! {
     Core::ClusterIdUnchecked: "operations/foreign-cluster", 0, "linearizability";
     Core::RevisionCounterOverflows: "etcd/bursts", 0, "etcd";
     Core::CreateRevisionLost: "etcd/calm", 0, "etcd";
-    Core::EtcdOverlayMissing: "etcd/calm", 0, "etcd";
-    Core::EtcdProgressEarly: "etcd/calm", 0, "etcd";
-    Core::EtcdLeaseExpiresEarly: "etcd/calm", 0, "etcd";
-    Core::EtcdLockSkipsHolder: "etcd/calm", 0, "etcd";
+    Etcd::EtcdOverlayMissing: "etcd/calm", 0, "etcd";
+    Etcd::EtcdProgressEarly: "etcd/calm", 0, "etcd";
+    Etcd::EtcdLeaseExpiresEarly: "etcd/calm", 0, "etcd";
+    Etcd::EtcdLockSkipsHolder: "etcd/calm", 0, "etcd";
     Core::EtcdWritePassesLocks: "etcd/contention", 0, "transaction-steps";
     Core::DirectWriteWithoutEvent: "etcd/calm", 0, "etcd";
     Core::EtcdRetryRunsAgain: "etcd/failures", 1, "etcd";
@@ -410,7 +411,7 @@ pub(super) const ALL: &[Mutant] = mutants! {
     Core::ErrorUnconfirmed: "zoo/frozen-reads", 17, "strict-serializability";
     Core::ConfirmationIgnoresGrant: "zoo/frozen-reads", 1, "strict-serializability";
     Core::SealIgnoresTransactions: "recovery/bucket", 0, "restore-points";
-    Core::OlderPointRestored: "recovery/bucket", 1, "restore-points";
+    Transfer::OlderPointRestored: "recovery/bucket", 1, "restore-points";
     Core::OlderSessionPassesSeal: "recovery/bucket", 0, "restore-points";
     Core::SealDropsCommits: "recovery/bucket", 0, "restore-points";
     Core::NodesComparedByNumber: "recovery/bucket", 1, "restore-points";
@@ -427,7 +428,7 @@ pub(super) const ALL: &[Mutant] = mutants! {
     Transfer::PatchOnLaterBase: "recovery/bucket", 35, "restore-points";
     Transfer::EtcdMarginMissing: "etcd/restores", 0, "etcd";
     Transfer::PatchRepeated: "recovery/bucket", 1, "restore-points";
-    Core::ManualBackupPruned: "recovery/bucket", 10, "restore-points";
+    Transfer::ManualBackupPruned: "recovery/bucket", 10, "restore-points";
     Core::IssuesBeforeStep: "time/three-nodes", 1, "clock-part";
     Core::StepsOnOwnClock: "time/three-nodes", 2, "clock-part";
     Core::MonotonicJumpTrusted: "regression/monotonic-jump", 1, "clock-part";
@@ -438,17 +439,17 @@ pub(super) const ALL: &[Mutant] = mutants! {
     Core::NoIdleRaise: "time/idle", 0, "time";
     Core::RetentionCountsGap: "time/single-node", 0, "time";
     Core::LeaseAgeCountsGain: "time/single-node", 0, "time";
-    Core::RestoreDoesNotAdvance: "time/single-node", 0, "time";
+    Transfer::RestoreDoesNotAdvance: "time/single-node", 0, "time";
     Core::UpdateDropsAttachment: "features/calm", 1, "features";
     Core::PutKeepsAttachment: "features/calm", 1, "features";
     Core::FieldSweepDropsAttachment: "features/calm", 3, "features";
-    Core::BackupKeepsStickyKeys: "features/calm", 10, "features";
+    Transfer::BackupKeepsStickyKeys: "features/calm", 10, "features";
     Core::DefaultTtlHidden: "redis/settings", 0, "redis-settings";
-    Core::CopyTakesDefaultTtl: "redis/settings", 0, "redis-settings";
+    Gate::CopyTakesDefaultTtl: "redis/settings", 0, "redis-settings";
     Core::OffsetNotCharged: "redis/settings", 0, "redis-settings";
     Core::ShrinkingTransactionRefused: "redis/settings", 0, "redis-settings";
     Core::StreamEntriesExempt: "redis/settings", 0, "redis-settings";
-    Core::SelectSkipsVacate: "redis/settings", 0, "redis-settings";
+    Gate::SelectSkipsVacate: "redis/settings", 0, "redis-settings";
 };
 
 /// Returns whether `id` names a mutant of kv-types or one in the table, which lists all those of the layers.
@@ -468,7 +469,7 @@ mod tests {
     #[test]
     fn every_mutant_has_a_key_of_its_own() {
         let keys: BTreeSet<u32> =
-            ALL.iter().map(|mutant| kv_core::mutants::key(mutant.id)).collect();
+            ALL.iter().map(|mutant| kv_types::mutants::key(mutant.id)).collect();
         assert_eq!(keys.len(), ALL.len());
     }
 
@@ -486,7 +487,8 @@ mod tests {
         let transfer = super::Transfer::ALL.iter().map(|declared| declared.id());
         let sql = super::Sql::ALL.iter().map(|declared| declared.id());
         let etcd = super::Etcd::ALL.iter().map(|declared| declared.id());
-        for id in redis.chain(transfer).chain(sql).chain(etcd) {
+        let watch = super::Watch::ALL.iter().map(|declared| declared.id());
+        for id in redis.chain(watch).chain(transfer).chain(sql).chain(etcd) {
             assert!(ALL.iter().any(|mutant| mutant.id == id), "{id}");
         }
     }

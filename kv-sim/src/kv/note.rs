@@ -2,9 +2,9 @@
 
 use std::any::Any;
 
-use kv_core::id::{LogId, ShardId};
 use kv_core::node::Event;
 use kv_core::raft::Configuration;
+use kv_types::id::{LogId, ShardId};
 
 use crate::engine::MemberChange;
 
@@ -54,5 +54,5 @@ pub enum OperatorEvent {
     /// The cluster refused a change.
     Refused,
     /// A node is about to be removed by force, which gives up the eventual keys that only it has.
-    Forced(kv_core::id::NodeId),
+    Forced(kv_types::id::NodeId),
 }

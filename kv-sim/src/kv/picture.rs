@@ -4,7 +4,7 @@ use std::fmt::Debug;
 
 use kv_core::node::ShardStatus;
 use kv_core::raft::Role;
-use kv_core::wire::{self, Frame, PeerMessage, RaftMessage};
+use kv_types::wire::{self, Frame, PeerMessage, RaftMessage};
 
 use crate::engine::{Caption, Part, ProcessId};
 use crate::kv::cluster::replica::Replica;
@@ -143,8 +143,8 @@ pub(super) fn portrait(replica: &Replica) -> Vec<Part> {
 
 #[cfg(test)]
 mod tests {
-    use kv_core::client::Call;
-    use kv_core::op::{Key, Value, WriteOp};
+    use kv_router::Call;
+    use kv_types::op::{Key, Value, WriteOp};
 
     use super::*;
 

@@ -6,18 +6,17 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 use std::time::Duration;
 
-use kv_core::availability::few_copies;
-use kv_core::cluster::ClusterMap;
-use kv_core::connection::{ATTEMPT_INTERVAL, undelivered_max};
-use kv_core::id::{Incarnation, NodeId, ShardId};
 use kv_core::node::{Event, Node};
-use kv_core::ring;
-use kv_core::rng::Rng as CoreRng;
 use kv_core::tables::SortedMap;
-use kv_core::time::Instant;
-use kv_core::wire;
 use kv_storage::mutants::Mutants;
 use kv_storage::vfs::{DiskFaults, SimDisk, SimDiskCounters, SimError, SpaceRule};
+use kv_types::availability::few_copies;
+use kv_types::cluster::ClusterMap;
+use kv_types::connection::{ATTEMPT_INTERVAL, undelivered_max};
+use kv_types::id::{Incarnation, NodeId, ShardId};
+use kv_types::rng::Rng as CoreRng;
+use kv_types::time::Instant;
+use kv_types::{ring, wire};
 
 use crate::engine::{
     Boot, Caption, Check, Conditions, Draw, FaultEvent, FaultKind, FaultSpec, Fitness, Health,
@@ -25,17 +24,15 @@ use crate::engine::{
     Violation, World,
 };
 use crate::kv::checks::admission::Admission;
-use crate::kv::checks::availability;
-use crate::kv::checks::cells;
 use crate::kv::checks::clock_part::ClockPart;
 use crate::kv::checks::diagnosis::Diagnosis;
 use crate::kv::checks::invariants::Invariants;
-use crate::kv::checks::judge;
 use crate::kv::checks::leaders::{self, Placing};
 use crate::kv::checks::membership::{Changes, replicas, settled};
 use crate::kv::checks::monitor::Monitor;
 use crate::kv::checks::progress::Progress;
 use crate::kv::checks::timeline::Timeline;
+use crate::kv::checks::{availability, cells, judge};
 use crate::kv::clients::application::{Application, Deployment};
 use crate::kv::clients::caller::Caller;
 use crate::kv::clients::client::quiet;
@@ -46,11 +43,10 @@ use crate::kv::cluster::calendar::Calendar;
 use crate::kv::cluster::copies::Copies;
 use crate::kv::cluster::disks::{self, RESERVE_BYTES, Repairs};
 use crate::kv::cluster::handshakes::HomeCluster;
-use crate::kv::cluster::relay;
 use crate::kv::cluster::release::{Release, Releases};
 use crate::kv::cluster::replica::{address_of, alias_of, server_at};
 use crate::kv::cluster::server::{Server, Settings, empty_identity, node_config};
-use crate::kv::cluster::wall_clocks;
+use crate::kv::cluster::{relay, wall_clocks};
 use crate::kv::marks::{self, SafetyNets};
 use crate::kv::note::Note;
 use crate::kv::{picture, workloads};
@@ -302,8 +298,8 @@ impl System for KvSystem {
     type Server = Server;
     type Client = Box<dyn Caller>;
 
-    const MARKS: &'static [&'static str] = kv_core::marks::NAMES;
-    const DEFAULT_MARK_COUNT: usize = kv_core::marks::Mark::PrepareProposed as usize + 1;
+    const MARKS: &'static [&'static str] = kv_types::marks::NAMES;
+    const DEFAULT_MARK_COUNT: usize = kv_types::marks::Mark::PrepareProposed as usize + 1;
 
     fn take_reached(&mut self, reached: &mut Vec<usize>) {
         marks::take(reached);

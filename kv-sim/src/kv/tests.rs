@@ -1,6 +1,6 @@
 //! One server's lives, step by step.
 
-use kv_core::id::{NodeId, ShardId};
+use kv_types::id::{NodeId, ShardId};
 
 use crate::engine::{Boot, Input, Machine, Outbox, ProcessId, Rng, System};
 use crate::kv::cluster::release::Release;

@@ -6,9 +6,9 @@ use std::time::Duration;
 use kv_client::access::{Options, Tls, TlsFiles};
 use kv_client::blocking::Client;
 use kv_core::node::{ShardStatus, Status};
-use kv_core::op::Value;
 use kv_core::raft::Role;
-use kv_core::wire::Hello;
+use kv_types::op::Value;
+use kv_types::wire::Hello;
 
 use super::Cluster;
 use crate::raw::Raw;

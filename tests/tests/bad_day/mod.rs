@@ -7,8 +7,8 @@ mod partial;
 mod process;
 mod salvage;
 
-use kv_core::id::{NodeId, ShardId};
 use kv_tests::cluster::Cluster;
+use kv_types::id::{NodeId, ShardId};
 
 /// Adds the administrator `root`, so that `anonymous` can lose its permissions. Returns the option that logs it in.
 fn add_root(cluster: &Cluster) -> String {

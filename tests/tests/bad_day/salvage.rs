@@ -4,15 +4,15 @@ use std::fs::{self, File};
 use std::os::unix::fs::PermissionsExt as _;
 
 use kv_client::blocking::Client;
-use kv_core::id::{RequestId, ShardId};
-use kv_core::op::{Key, Value};
-use kv_core::ring::shard_of;
-use kv_core::txn::{Age, Part, TxnId, TxnWrite};
-use kv_core::wire::{self, ClientReply, ClientRequest, Frame, RequestFrame, TxnReply, TxnRequest};
 use kv_tests::cluster::Cluster;
 use kv_tests::process::Process;
 use kv_tests::raw::{Raw, client_hello};
 use kv_tests::{build, ports, wait};
+use kv_types::id::{RequestId, ShardId};
+use kv_types::op::{Key, Value};
+use kv_types::ring::shard_of;
+use kv_types::txn::{Age, Part, TxnId, TxnWrite};
+use kv_types::wire::{self, ClientReply, ClientRequest, Frame, RequestFrame, TxnReply, TxnRequest};
 
 use super::{add_root, unreplicated};
 

@@ -8,10 +8,10 @@ mod ours;
 use std::thread;
 
 use kv_client::blocking::Client;
-use kv_core::rng::Rng;
 use kv_tests::cluster::Cluster;
 use kv_tests::redis::{Connection, Redis};
 use kv_tests::scaled;
+use kv_types::rng::Rng;
 
 /// Commands on keys of any type.
 const COMMON: &str = "TYPE k,DEL k,PERSIST k,PEXPIRETIME k,PEXPIREAT k t w";

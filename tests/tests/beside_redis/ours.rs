@@ -6,7 +6,7 @@ use std::time::UNIX_EPOCH;
 use kv_client::blocking::Client;
 use kv_client::values::{Algebra, BitLogic, End, ErrorKind, Kind, Lifetime, Only, Span, When};
 use kv_client::{Bytes, ClientError};
-use kv_core::values::Expiry;
+use kv_types::values::Expiry;
 
 type Reply = Result<Vec<String>, ClientError>;
 

@@ -24,7 +24,7 @@ fn cursor_of_another_cluster_or_subject_is_rejected_and_an_old_one_is_accepted()
     other.kv(&watch("--prefix f/", 0)).exits(2).says("the cursor belongs to another cluster");
 
     let old: Cursor = fs::read_to_string(&file).unwrap().parse().unwrap();
-    fs::write(&file, old.to_string()).unwrap();
+    fs::write(&file, Cursor::new(old.keyspace, old.version).to_string()).unwrap();
     own.kv("put f/1 x").succeeds();
     assert!(own.kv(&watch("--prefix f/", 1)).succeeds().all().ends_with("put\tf/1\tx\n"));
     own.kv(&watch("--prefix g/", 0)).exits(2);

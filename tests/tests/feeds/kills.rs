@@ -7,10 +7,10 @@ use std::time::{Duration, Instant};
 
 use kv_client::WriteBatch;
 use kv_client::blocking::Client;
-use kv_core::rng::Rng;
 use kv_tests::cluster::Cluster;
 use kv_tests::process::Process;
 use kv_tests::{scaled, wait};
+use kv_types::rng::Rng;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 

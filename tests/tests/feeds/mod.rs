@@ -14,11 +14,11 @@ use std::time::{Duration, Instant};
 
 use kv_client::feeds::{Event, Feed, Start, Subject};
 use kv_client::{Client, ClientError};
-use kv_core::wire::{self, ClientRequest, Frame, RequestFrame};
 use kv_tests::cluster::Cluster;
 use kv_tests::process::Process;
 use kv_tests::raw::{Raw, client_hello};
 use kv_tests::{build, wait};
+use kv_types::wire::{self, ClientRequest, Frame, RequestFrame};
 use serde_json::Value;
 
 /// Starts `kv` with a line and further words. All that it prints goes to the log of that name.

@@ -2,12 +2,12 @@
 
 use kv_client::WriteBatch;
 use kv_client::indexes::Lookup;
-use kv_core::id::{Epoch, ShardId};
-use kv_core::index::{Select, Selection};
-use kv_core::op::Page;
-use kv_core::wire::{self, ClientReply, ClientRequest, Frame, RequestFrame};
 use kv_tests::cluster::Cluster;
 use kv_tests::raw::client_hello;
+use kv_types::id::{Epoch, ShardId};
+use kv_types::index::{Select, Selection};
+use kv_types::op::Page;
+use kv_types::wire::{self, ClientReply, ClientRequest, Frame, RequestFrame};
 
 use super::{by_mail, find, user};
 

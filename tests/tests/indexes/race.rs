@@ -9,9 +9,9 @@ use std::time::Duration;
 
 use kv_client::blocking::Client;
 use kv_client::{KeyRange, PageLimit, Value};
-use kv_core::rng::Rng;
 use kv_tests::cluster::Cluster;
 use kv_tests::{scaled, wait};
+use kv_types::rng::Rng;
 
 use super::{by_mail, user};
 

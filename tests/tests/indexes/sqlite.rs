@@ -6,10 +6,10 @@ use std::process::Command;
 use kv_client::blocking::Client;
 use kv_client::indexes::{ColumnType, Definition, Index, Lookup, Scalar};
 use kv_client::values::ErrorKind;
-use kv_core::rng::Rng;
 use kv_tests::cluster::Cluster;
 use kv_tests::run::Run;
 use kv_tests::scaled;
+use kv_types::rng::Rng;
 use serde_json::{Value, json};
 
 /// SQLite reads the documents itself. A value of another type is NULL, as the guide says.

@@ -9,11 +9,11 @@ use std::time::Duration;
 use kv_client::WriteBatch;
 use kv_client::blocking::Client;
 use kv_client::values::Plan;
-use kv_core::rng::Rng;
 use kv_tests::cluster::Cluster;
 use kv_tests::run::Run;
 use kv_tests::s3::{S3, SECRET};
 use kv_tests::wait;
+use kv_types::rng::Rng;
 
 use super::{await_restore_point, await_status, export, script};
 

@@ -6,12 +6,12 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 use std::{fs, io, thread};
 
-use kv_core::rng::Rng;
 use kv_tests::cluster::Cluster;
 use kv_tests::process::Process;
 use kv_tests::run::Run;
 use kv_tests::s3::{S3, SECRET};
 use kv_tests::wait;
+use kv_types::rng::Rng;
 
 use super::{await_status, export};
 

@@ -3,11 +3,11 @@
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread;
 
-use kv_core::op::Key;
-use kv_core::ring;
 use kv_tests::cluster::Cluster;
 use kv_tests::redis::{Connection, words};
 use kv_tests::wait;
+use kv_types::op::Key;
+use kv_types::ring;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 use super::patient_cluster;

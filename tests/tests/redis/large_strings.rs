@@ -1,9 +1,9 @@
 //! Strings that are large enough to be stored in chunks, against `redis-server`.
 
-use kv_core::rng::Rng;
 use kv_gate::Reply;
 use kv_tests::cluster::Cluster;
 use kv_tests::redis::{Connection, Redis};
+use kv_types::rng::Rng;
 
 const BYTES: u64 = 90_000;
 

@@ -11,14 +11,14 @@ use std::process::Command;
 use std::sync::Arc;
 
 use kv_client::access::{Credentials, Options};
-use kv_core::id::{Incarnation, NodeId};
-use kv_core::wire::{self, ClientReply, Frame, Refusal, ReplyFrame, RequestFrame};
 use kv_storage::OpenOptions;
 use kv_storage::vfs::OsVfs;
 use kv_tests::cluster::Cluster;
 use kv_tests::raw::{Raw, client_hello};
 use kv_tests::release::fixture;
 use kv_tests::{build, wait};
+use kv_types::id::{Incarnation, NodeId};
+use kv_types::wire::{self, ClientReply, Frame, Refusal, ReplyFrame, RequestFrame};
 
 use super::{secure, start_without_etcd, transcript};
 

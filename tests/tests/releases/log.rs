@@ -6,12 +6,12 @@
 
 use std::sync::Arc;
 
-use kv_core::id::{Incarnation, LogId, NodeId, ShardId};
-use kv_core::machine::Command;
-use kv_core::storage::Entry;
 use kv_storage::OpenOptions;
 use kv_storage::vfs::SimDisk;
 use kv_tests::workspace_root;
+use kv_types::id::{Incarnation, LogId, NodeId, ShardId};
+use kv_types::machine::Command;
+use kv_types::storage::Entry;
 use xxhash_rust::xxh3::xxh3_64;
 
 #[test]

@@ -12,14 +12,14 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread;
 
 use kv_check::Verdict;
-use kv_core::level::FormatLevel;
-use kv_core::machine::CHECKPOINT_ENTRIES;
-use kv_core::op::{Row, Value};
 use kv_tests::cluster::Cluster;
 use kv_tests::process::Process;
 use kv_tests::recorder::Recorder;
 use kv_tests::release::{LAST, Release};
 use kv_tests::{build, content, wait, workspace_root};
+use kv_types::level::FormatLevel;
+use kv_types::machine::CHECKPOINT_ENTRIES;
+use kv_types::op::{Row, Value};
 
 use super::{result_of, secure, transcript};
 

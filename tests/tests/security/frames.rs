@@ -3,24 +3,23 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use kv_core::access::AccessChange;
-use kv_core::eventual::{self, Action, Subject};
-use kv_core::feed::{Position, Question};
-use kv_core::id::{
+use kv_types::access::AccessChange;
+use kv_types::eventual::{self, Action, Subject};
+use kv_types::feed::{Position, Question};
+use kv_types::id::{
     Address, Epoch, Incarnation, KeyspaceId, NodeId, RequestId, SessionId, ShardId, Timestamp,
 };
-use kv_core::index::{Column, ColumnType, SchemaChange, Select, Selection, Shape, Source};
-use kv_core::keyspace::{Hold, KeyspaceChange as Change};
-use kv_core::level::FormatLevel;
-use kv_core::machine::{Fetch, Run};
-use kv_core::op::{Direction, Expect, Key, KeyRange, PageLimit, Value, WriteOp};
-use kv_core::read::{Inspection, ReadTime};
-use kv_core::txn::{Age, LockMode, Part, TxnId, TxnWrite};
-use kv_core::values::{KeyOp, Op, Script};
-use kv_core::wire::{
+use kv_types::index::{Column, ColumnType, SchemaChange, Select, Selection, Shape, Source};
+use kv_types::keyspace::{Hold, KeyspaceChange as Change};
+use kv_types::level::FormatLevel;
+use kv_types::op::{Direction, Expect, Key, KeyRange, PageLimit, Value, WriteOp};
+use kv_types::read::{Fetch, Inspection, ReadTime, Run};
+use kv_types::txn::{Age, LockMode, Part, TxnId, TxnWrite};
+use kv_types::values::{KeyOp, Op, Script};
+use kv_types::wire::{
     AdminRequest, ClientRequest as Request, ReadLevel, TxnRequest as Step, TxnStep,
 };
-use kv_core::{codec, meeting};
+use kv_types::{codec, meeting};
 
 /// The requests about a key with the prefix `p/`. No shard takes them, so they change nothing.
 pub(super) fn all(name: &'static str) -> Vec<(&'static str, Request)> {

@@ -5,12 +5,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use kv_client::KeyRange;
 use kv_client::access::{AccessChange, Credentials, Right};
 use kv_client::blocking::Client;
-use kv_core::wire::{self, ClientReply, ClientRequest, Frame, RequestFrame};
 use kv_gate::Reply;
 use kv_tests::cluster::Cluster;
 use kv_tests::raw::{Raw, client_hello};
 use kv_tests::redis::{Connection, words};
 use kv_tests::run::Printed;
+use kv_types::wire::{self, ClientReply, ClientRequest, Frame, RequestFrame};
 use serde_json::Value;
 
 use super::{Grant, PLAIN_CLIENTS, Secured as _, frames, http, manual, secured};

@@ -8,9 +8,9 @@ use std::time::Duration;
 
 use kv_client::blocking::Client;
 use kv_client::{Value, WriteBatch};
-use kv_core::rng::Rng;
 use kv_tests::cluster::Cluster;
 use kv_tests::process::Process;
+use kv_types::rng::Rng;
 
 pub(super) const KEYSPACES: [&str; 3] = ["default", "app", "etcd"];
 pub(super) const SHORT_TTL: Duration = Duration::from_secs(5);

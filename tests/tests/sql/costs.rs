@@ -6,14 +6,14 @@ use std::time::Duration;
 
 use kv_client::sql::Engine;
 use kv_client::{Client, ClientError};
-use kv_core::client::{Answer, Call, TxnHandle, TxnOp};
-use kv_core::id::KeyspaceId;
-use kv_core::op::Page;
-use kv_core::time::Instant;
-use kv_core::txn::Age;
+use kv_router::{Answer, Call, TxnHandle, TxnOp};
 use kv_task::Store;
 use kv_tests::cluster::Cluster;
 use kv_tests::scaled;
+use kv_types::id::KeyspaceId;
+use kv_types::op::Page;
+use kv_types::time::Instant;
+use kv_types::txn::Age;
 
 /// A client that counts the steps of its transactions. Abandoning one is a step too.
 #[derive(Clone)]

@@ -11,10 +11,10 @@ use std::process::Command;
 
 use kv_client::blocking::{Rows, Session};
 use kv_client::sql::{Engine, Scalar};
-use kv_core::rng::Rng;
 use kv_tests::cluster::Cluster;
 use kv_tests::run::{Printed, Run};
 use kv_tests::scaled;
+use kv_types::rng::Rng;
 use serde_json::{Value, json};
 
 const KEY_COUNT: u64 = 60;

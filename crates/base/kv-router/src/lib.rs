@@ -73,7 +73,7 @@ mod transaction;
 pub use api::{
     CallError, CallId, RouterConfig, RouterInput, RouterOutput, TxnHandle, TxnOp, TxnOptions,
 };
-pub use call::{Answer, Call, Freshness, Freshness as Level};
+pub use call::{Answer, Call, Freshness};
 pub use endpoint::{InvalidEndpoint, parse_endpoints};
 pub use ids::{UNKNOWN_AGE_MAX, UNKNOWN_MAX};
 pub use pin::{ClusterMismatch, ClusterPin};

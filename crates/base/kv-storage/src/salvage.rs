@@ -14,8 +14,9 @@ use kv_types::eventual::{Cell, Holdings, Reply, Request, Served, Subject, Ticket
 use kv_types::id::{LogId, LogIndex, RequestHandle, SessionId, ShardId, Timestamp};
 use kv_types::index::{Schema, SchemaView};
 use kv_types::keyspace::{Catalog, KeyspaceChange, Keyspaces};
-use kv_types::machine::{Answer, Command, LocalAnswer, LocalQuery, Query, Run};
+use kv_types::machine::{Command, LocalQuery, Query};
 use kv_types::op::{Page, WriteResult};
+use kv_types::read::{Answer, LocalAnswer, Run};
 use kv_types::storage::{Entry, Outcome, Read, StorageDamage, StorageReply};
 use kv_types::txn::{Decision, TxnOutcome};
 use kv_types::values::{Done, Output, Script};

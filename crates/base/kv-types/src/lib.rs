@@ -32,5 +32,7 @@ pub use data::{
 pub use machine::storage;
 pub use observe::status;
 pub use testing::{marks, mutants};
-pub use topology::{availability, cluster, cluster_time, gossip, group, oracle, ring, runs, zones};
+pub use topology::{
+    availability, cluster, cluster_time, gossip, group, oracle, plan, ring, runs, zones,
+};
 pub use wire::{connection, meeting};

@@ -17,6 +17,7 @@ use crate::messages::{
     PutRequest, RangeRequest, RangeResponse, RequestOp, ResponseHeader, TxnRequest, TxnResponse,
     compare_target, event_type, sort_order, sort_target,
 };
+use crate::mutants::Mutant;
 use crate::session::Session;
 use crate::span::Span;
 use crate::status::{Code, Result, Status};
@@ -149,7 +150,7 @@ impl<S: Store + 'static> Session<S> {
                 .any(is_relevant)
             {}
             kv_types::mark!(EtcdContenderGone);
-            planted!(EtcdLockSkipsHolder, return Ok(self.etcd.header(position)));
+            planted!(Mutant::EtcdLockSkipsHolder, return Ok(self.etcd.header(position)));
         }
     }
 

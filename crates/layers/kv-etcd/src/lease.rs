@@ -13,6 +13,7 @@ use crate::messages::{
     HeaderResponse, Lease, LeaseGrantRequest, LeaseLeasesResponse, LeaseResponse,
     LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,
 };
+use crate::mutants::Mutant;
 use crate::session::Session;
 use crate::span::{self, Span};
 use crate::status::{Result, Status};
@@ -47,7 +48,7 @@ impl<S: Store + 'static> Session<S> {
             .filter(|ttl| *ttl <= TTL_MAX)
             .ok_or(Status::TTL_TOO_LARGE)?;
         let mut ttl_ms: u64 = ttl.cast_unsigned() * 1_000;
-        planted!(EtcdLeaseExpiresEarly, ttl_ms -= 1_000);
+        planted!(Mutant::EtcdLeaseExpiresEarly, ttl_ms -= 1_000);
         let is_chosen: bool = request.id != 0;
         loop {
             let id: i64 = if is_chosen { request.id } else { self.etcd.new_lease_id() };

@@ -11,4 +11,12 @@ kv_types::declare_mutants! {
     EtcdKeyStaysWithNativeLease = "etcd-key-stays-with-native-lease",
     /// A write does not wake a watch whose range has a shorter prefix than another one's.
     EtcdWatchNotWoken = "etcd-watch-not-woken",
+    /// A range in an etcd transaction misses the transaction's earlier writes.
+    EtcdOverlayMissing = "etcd-overlay-missing",
+    /// An etcd watch reports progress before it has sent all events up to that revision.
+    EtcdProgressEarly = "etcd-progress-early",
+    /// An etcd lease expires before the TTL that its client was told.
+    EtcdLeaseExpiresEarly = "etcd-lease-expires-early",
+    /// An etcd lock is granted when the previous waiter leaves, although an earlier one still holds it.
+    EtcdLockSkipsHolder = "etcd-lock-skips-holder",
 }

@@ -14,6 +14,7 @@ use crate::messages::{
     PutResponse, RangeRequest, RangeResponse, RequestOp, ResponseHeader, ResponseOp, TxnRequest,
     TxnResponse,
 };
+use crate::mutants::Mutant;
 use crate::plan::{Step, check_revisions};
 use crate::range::{Overlay, Source};
 use crate::session::Session;
@@ -139,7 +140,7 @@ impl<S: Store + 'static> Session<S> {
                     nested_count = length;
                 }
                 Step::Range(range) => {
-                    planted!(EtcdOverlayMissing, overlay = Overlay::default());
+                    planted!(Mutant::EtcdOverlayMissing, overlay = Overlay::default());
                     let (at, overlay): (i64, &Overlay) = match range.revision {
                         1.. => (range.revision, &Overlay::default()),
                         _ => (before, &overlay),

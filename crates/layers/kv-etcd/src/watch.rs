@@ -18,6 +18,7 @@ use kv_types::time::Instant;
 use crate::events::PAUSE;
 use crate::hub::{Hub, Subscription, Until};
 use crate::messages::{Event, WatchCreateRequest, WatchRequest, WatchResponse, filter_type};
+use crate::mutants::Mutant;
 use crate::session::Session;
 use crate::span::Span;
 use crate::status::{Code, Result, Status};
@@ -258,7 +259,7 @@ impl<S: Store + 'static, P: Peer> Stream<'_, S, P> {
         if self.wanted_progress.is_some() {
             let mut is_synced: bool = self.behind.is_empty()
                 && self.watches.values().all(|watch| watch.position <= self.target);
-            planted!(EtcdProgressEarly, is_synced = true);
+            planted!(Mutant::EtcdProgressEarly, is_synced = true);
             if is_synced {
                 kv_types::mark!(EtcdProgress);
                 self.wanted_progress = None;

@@ -17,7 +17,6 @@ use kv_router::{Answer, Call, CallError};
 use kv_task::{CallResult, Store as _, TaskId, answer};
 use kv_types::access::Caller;
 use kv_types::index::Schema;
-use kv_types::mutants::{self, Mutant};
 use kv_types::op::{Key, Value};
 use kv_types::planted;
 use kv_types::time::Instant;
@@ -25,6 +24,7 @@ use kv_types::txn::{Age, TxnWrite};
 use kv_types::values::{Expiry, Lifetime, Moment, Only, Op, Script, StringOp};
 
 use crate::crowd::{self, Crowd};
+use crate::mutants::Mutant;
 use crate::sharing::{self, SchemaCheck};
 use crate::state::{Shared, State};
 
@@ -54,7 +54,7 @@ pub(crate) struct Set {
 
 impl Set {
     fn into_write(self, moment: Moment) -> TxnWrite {
-        let Some(ms) = self.lifetime_ms.filter(|_| !planted!(BatchDropsLifetime)) else {
+        let Some(ms) = self.lifetime_ms.filter(|_| !planted!(Mutant::BatchDropsLifetime)) else {
             return TxnWrite { key: self.key, value: Some(Value::String(self.value)) };
         };
         let set = StringOp::Set(self.value, Only::Always, Lifetime::Until(Expiry::After(ms)));
@@ -160,7 +160,7 @@ fn next_batch(state: &mut State) -> Option<(Vec<TaskId>, Caller, Vec<Set>)> {
         if state.runner.now < state.batches.paused_until {
             end(state, task, None);
             continue;
-        } else if is_full || (own != caller && !mutants::is_active(Mutant::MixedBatch)) {
+        } else if is_full || (own != caller && !planted!(Mutant::MixedBatch)) {
             state.batches.waiting.push_back((task, own, run));
             continue;
         }

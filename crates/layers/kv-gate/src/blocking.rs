@@ -10,7 +10,6 @@ use std::time::Duration;
 use kv_router::{Answer, Call, CallError};
 use kv_task::{Host as _, Store as _, TaskId, join_all};
 use kv_types::meeting::{self, Line, Request};
-use kv_types::mutants::{self, Mutant};
 use kv_types::op::Key;
 use kv_types::time::Instant;
 
@@ -19,6 +18,7 @@ use crate::args::{Args, float};
 use crate::commands::Command;
 use crate::context::{Attempt, Cx};
 use crate::error::{Error, Result, Wait, command_error, ensure};
+use crate::mutants::Mutant;
 use crate::resp::Reply;
 use crate::state::{Blocked, Client, Shared, State, WaitQueue, Waiter};
 
@@ -91,7 +91,7 @@ pub(crate) async fn block(
     let args: &Args = wait.request.as_ref().unwrap_or(args);
     // A command may name a key twice, and still has one place in its queue.
     let lines: BTreeSet<Line> = wait.keys.iter().map(|key| wait.line(key)).collect();
-    let deadline = wait.timeout.map(|timeout| match mutants::is_active(Mutant::WaitEndsEarly) {
+    let deadline = wait.timeout.map(|timeout| match kv_types::planted!(Mutant::WaitEndsEarly) {
         true => cx.began_at + timeout * 9 / 10,
         false => cx.began_at + timeout,
     });
@@ -126,7 +126,7 @@ pub(crate) async fn block(
         match (result, &cx.attempt) {
             // A wake-up promises no element. The client keeps its place for the next one.
             (Err(Error::Wait(_)), Attempt::Woken(key))
-                if !mutants::is_active(Mutant::UnseenKeyEmpty) =>
+                if !kv_types::planted!(Mutant::UnseenKeyEmpty) =>
             {
                 unseen.retain(|other| *other != key)
             }
@@ -157,7 +157,7 @@ fn next_wake_up(state: &mut State, id: ClientId) -> Option<std::result::Result<K
     }
     // An element must not go to a client that has hung up.
     let is_there = |client: &Client| {
-        !client.is_ended || (client.is_broken && mutants::is_active(Mutant::GoneClientPops))
+        !client.is_ended || (client.is_broken && kv_types::planted!(Mutant::GoneClientPops))
     };
     let Some(client) = state.clients.get_mut(&id).filter(|client| is_there(client)) else {
         return Some(Err(Reply::NullArray));

@@ -21,7 +21,6 @@ use kv_task::{CallResult, Store as _, answer, join_all};
 use kv_types::access::Right;
 use kv_types::id::{ShardId, Timestamp};
 use kv_types::meeting::Message;
-use kv_types::mutants::{self, Mutant};
 use kv_types::op::{Found, Key, Value, WriteOp};
 use kv_types::read::{BATCH_KEYS_MAX, Inspection, Lookup, Lookups};
 use kv_types::time::Instant;
@@ -34,6 +33,7 @@ use crate::args::Args;
 use crate::commands::{Command, Flag, Running};
 use crate::deletions::Deletions;
 use crate::error::{Error, Result, value_error};
+use crate::mutants::Mutant;
 use crate::outbox::Outbox;
 use crate::resp::Reply;
 use crate::results::output_of;
@@ -304,7 +304,7 @@ impl Cx {
                 self.shared.now() < until
             }
             CallError::UnknownOutcome { .. } => {
-                !has_run && mutants::is_active(Mutant::UnknownRunsAgain)
+                !has_run && kv_types::planted!(Mutant::UnknownRunsAgain)
             }
             _ => false,
         }
@@ -403,7 +403,7 @@ impl Cx {
 
     /// Lets all further reads see one moment.
     pub(crate) async fn consistent(&mut self) -> Result<()> {
-        if self.is_alone() && !mutants::is_active(Mutant::ReadsApart) {
+        if self.is_alone() && !kv_types::planted!(Mutant::ReadsApart) {
             self.scope = Scope::At(self.timestamp().await?);
         }
         Ok(())
@@ -422,7 +422,7 @@ impl Cx {
             let is_allowed = |key: &&Key| may_read_all || access.allows(login, Right::Read, key);
             keys.iter().take(BATCH_KEYS_MAX).take_while(is_allowed).count()
         });
-        if count > 0 && self.is_alone() && !mutants::is_active(Mutant::ReadsApart) {
+        if count > 0 && self.is_alone() && !kv_types::planted!(Mutant::ReadsApart) {
             match self.shared.call(Call::GetMany(keys[..count].to_vec())).await {
                 Ok(answer) => {
                     let Lookups { at, results } = answer::lookups(answer);

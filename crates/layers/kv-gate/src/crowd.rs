@@ -10,6 +10,7 @@ use kv_task::{Runner, TaskId};
 use kv_types::planted;
 use kv_types::time::Instant;
 
+use crate::mutants::Mutant;
 use crate::state::{Shared, State};
 
 /// The fewest clients that are waited for. The transaction of fewer takes hardly longer than the tick of a timer.
@@ -51,6 +52,6 @@ pub(crate) async fn gather(shared: &Shared, crowd: fn(&mut State) -> &mut Crowd)
         let Crowd { missing, waiter, .. } = crowd(state);
         (*missing == 0 || *waiter.get_or_insert(me) != me).then_some(())
     };
-    shared.until_at((!planted!(CrowdAwaitedForEver)).then_some(until), look).await;
+    shared.until_at((!planted!(Mutant::CrowdAwaitedForEver)).then_some(until), look).await;
     shared.with(|state| crowd(state).waiter.take_if(|task| *task == me));
 }

@@ -27,6 +27,7 @@ use crate::commands::{Command, Flag};
 use crate::context::Cx;
 use crate::crowd::{self, Crowd};
 use crate::error::{Error, Result};
+use crate::mutants::Mutant;
 use crate::resp::Reply;
 use crate::sharing::{Guard, SchemaCheck};
 use crate::state::{Owner, ScriptPermit, State};
@@ -138,8 +139,8 @@ pub(crate) async fn run(
             cx.shared.with(|state| tell(state, leader, Word::Returned(baton)));
             kv_types::mark!(TransactionShared);
             let Word::End(end) = listen(cx).await else { unreachable!("the end follows the turn") };
-            let end: End = if planted!(AnsweredBeforeGroup) { End::Committed } else { end };
-            (Some(result), if planted!(MemberRunsTwice) { End::Failed } else { end })
+            let end: End = if planted!(Mutant::AnsweredBeforeGroup) { End::Committed } else { end };
+            (Some(result), if planted!(Mutant::MemberRunsTwice) { End::Failed } else { end })
         }
     };
     cx.shared.with(|state| leave(state, cx.client, &entrances));
@@ -408,7 +409,7 @@ async fn lock(
     }
     result?;
     let guard: Box<Guard> = cx.shared.with(|state| {
-        planted!(LateMemberOldClock, all.last_ticket = u64::MAX);
+        planted!(Mutant::LateMemberOldClock, all.last_ticket = u64::MAX);
         // Admitting those who came during the wait for the locks costs one round trip, and saves them a commit.
         let waiting = state.groups.lanes[&lane].waiting.iter();
         let first_late = waiting.map(|(_, wish)| wish).find(|wish| wish.ticket > all.last_ticket);

@@ -19,6 +19,7 @@ use crate::changes::SYSTEM;
 use crate::commands::databases;
 use crate::context::Cx;
 use crate::error::Result;
+use crate::mutants::Mutant;
 use crate::state::{Shared, State};
 use crate::topics;
 
@@ -37,7 +38,7 @@ impl Outbox {
     pub(crate) async fn reserve(cx: &mut Cx) -> Self {
         let messages: Vec<Message> = std::mem::take(&mut cx.deferred);
         let mut keys: BTreeSet<Key> = std::mem::take(&mut cx.claimed);
-        planted!(PublishedUnordered, keys.clear());
+        planted!(Mutant::PublishedUnordered, keys.clear());
         // Pub/sub is best effort during an outage, so the transaction commits even without the locks.
         let locks: Option<TxnHandle> = match messages.is_empty() || keys.is_empty() {
             true => None,

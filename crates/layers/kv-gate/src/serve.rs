@@ -10,7 +10,6 @@ use std::time::Duration;
 use kv_router::CallError;
 use kv_task::{Store as _, join_all};
 use kv_types::access::Right;
-use kv_types::mutants::{self, Mutant};
 use kv_types::op::{KEY_BYTES_MAX, Key};
 
 use crate::api::{ClientId, Output};
@@ -21,6 +20,7 @@ use crate::commands::{self, Command, Flag, scripts, users};
 use crate::context::Cx;
 use crate::error::{Error, Result, command_error};
 use crate::groups::{self, Wish};
+use crate::mutants::Mutant;
 use crate::resp::{Reply, size_of_words};
 use crate::sharing::{self, Plan};
 use crate::state::{Client, Replies, Shared, State};
@@ -466,7 +466,7 @@ async fn run_sets(cx: &mut Cx, sets: &[Args]) -> Vec<Reply> {
         match cx.outcome(result).await.map(drop) {
             // After an unknown outcome the batch may still commit, so its writes must not be sent again.
             Err(Error::Call(error)) if !matches!(*error, CallError::UnknownOutcome { .. }) => {
-                if mutants::is_active(Mutant::FailedBatchAnswered) {
+                if kv_types::planted!(Mutant::FailedBatchAnswered) {
                     return vec![Reply::OK; sets.len()];
                 }
             }

@@ -28,6 +28,7 @@ use crate::args::Args;
 use crate::commands::{Command, Flag};
 use crate::context::Cx;
 use crate::error::Result;
+use crate::mutants::Mutant;
 use crate::state::{Shared, State};
 
 /// The timeout of a schema request, and the age at which a schema that prevents sharing is read again.
@@ -98,9 +99,9 @@ impl Footprint {
             popped: span(pops),
             is_under_unique_index: schema.enforced().any(|index| index.shape.covers(key)),
         });
-        planted!(SharingIgnoresFeed, self.in_feed = None);
-        planted!(SharingIgnoresUnique, self.is_under_unique_index = false);
-        planted!(PopsShareSeed, self.popped = None);
+        planted!(Mutant::SharingIgnoresFeed, self.in_feed = None);
+        planted!(Mutant::SharingIgnoresUnique, self.is_under_unique_index = false);
+        planted!(Mutant::PopsShareSeed, self.popped = None);
     }
 
     fn merge(&mut self, other: Self) {

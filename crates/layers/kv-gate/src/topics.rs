@@ -11,11 +11,11 @@ use kv_router::{Answer, Call};
 use kv_task::{Host as _, Store as _, TaskId, Tasks, answer};
 use kv_types::access::Right;
 use kv_types::meeting::{self, BYTES_MAX, Message, Request, Serial, Topics, UNMATCHED};
-use kv_types::mutants::{self, Mutant};
 use kv_types::op::Key;
 
 use crate::api::ClientId;
 use crate::error::{Result, ensure};
+use crate::mutants::Mutant;
 use crate::resp::Reply;
 use crate::state::{Shared, State, channels};
 
@@ -164,7 +164,7 @@ impl State {
         let named = names.get_key_value(channel).map(|topic| (By::Name, topic));
         let shard: Option<Bytes> = shard_name(channel);
         let fitting = patterns.iter().filter(|_| shard.is_none()).filter(|(pattern, _)| {
-            meeting::matches(pattern, channel) || mutants::is_active(Mutant::PatternHearsAll)
+            meeting::matches(pattern, channel) || kv_types::planted!(Mutant::PatternHearsAll)
         });
         let topics = named.into_iter().chain(fitting.map(|topic| (By::Pattern, topic)));
         let topics: Vec<_> =
@@ -265,7 +265,7 @@ async fn listen(shared: Shared) {
         (taken, is_known) = (taken.max(end), true);
         let is_over = shared.with(|state| {
             let new = messages.into_iter().filter(|message| {
-                seen.is_new(message.serial) || mutants::is_active(Mutant::MessageCopyDelivered)
+                seen.is_new(message.serial) || kv_types::planted!(MessageCopyDelivered)
             });
             new.for_each(|message| state.deliver(&message.channel, &message.payload, None));
             state.listeners.told = version;

@@ -17,6 +17,7 @@ use kv_types::planted;
 
 use crate::api::ClientId;
 use crate::expiries::Expiries;
+use crate::mutants::Mutant;
 use crate::resp::Reply;
 use crate::state::{Shared, State};
 
@@ -246,7 +247,7 @@ impl State {
 
     fn tell(&mut self, id: ClientId, key: Option<Bytes>) {
         let Some(tracker) = self.tracking.trackers.get_mut(&id) else { return };
-        planted!(InvalidationOvertakes, tracker.reading.clear());
+        planted!(Mutant::InvalidationOvertakes, tracker.reading.clear());
         // It is sent now as well: the command may block, and the cache may hold an earlier value.
         if tracker.is_reading(key.as_ref()) {
             tracker.defer(key.clone());

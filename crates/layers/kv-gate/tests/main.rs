@@ -8,10 +8,9 @@ mod support;
 
 use kv_gate::ClientId;
 use kv_types::id::{NodeId, ShardId, Timestamp};
-use kv_types::machine::Fetched;
 use kv_types::meeting::{self, Message, Serial};
 use kv_types::op::{Found, Value, WriteResult};
-use kv_types::read::{Lookup, Lookups};
+use kv_types::read::{Fetched, Lookup, Lookups};
 use kv_types::rng::Rng;
 use kv_types::txn::{AbortReason, Grant};
 use kv_types::values::{Datum, Done, ErrorKind, Held, Moment, Output, Trial};

@@ -15,4 +15,28 @@ kv_types::declare_mutants! {
     DeleteReportsExpired = "delete-reports-expired",
     /// `DELETE` with a `LIMIT` commits although a row that it chose has expired.
     LimitIgnoresExpiry = "limit-ignores-expiry",
+    /// A plan leaves out the upper bound of a range.
+    BoundOffByOne = "bound-off-by-one",
+    /// A query with a limit examines only so many keys.
+    LimitBeforeFilter = "limit-before-filter",
+    /// A query takes a new timestamp for each page.
+    TimestampPerPage = "timestamp-per-page",
+    /// An update searches its rows in a snapshot, without locks.
+    PrefixUnlocked = "prefix-unlocked",
+    /// A query in a transaction sees the stored rows of keys that this has written.
+    QueryIgnoresOwnWrites = "query-ignores-own-writes",
+    /// A query in descending order reads its ranges in ascending order.
+    SpansAscend = "spans-ascend",
+    /// A statement that fails halfway is committed.
+    HalfStatementCommits = "half-statement-commits",
+    /// A SQL write treats a value that it cannot read as NULL.
+    UnreadableIsNull = "unreadable-is-null",
+    /// A SQL update of a JSON row clears the TTL of its key.
+    UpdateClearsTtl = "update-clears-ttl",
+    /// A SQL statement runs again after a commit whose outcome is unknown.
+    UnknownCommitRetried = "unknown-commit-retried",
+    /// After an error in a SQL transaction, later statements commit on their own.
+    FailedTransactionForgotten = "failed-transaction-forgotten",
+    /// An undrop under a new name leaves the SQL tables behind.
+    RenamedKeyspaceLosesTables = "renamed-keyspace-loses-tables",
 }

@@ -18,6 +18,7 @@ use crate::catalog::Catalog;
 use crate::error::{Flaw, flaw};
 use crate::executor::{Executor, Memory, Rows};
 use crate::link::{Link, Outcome, Transaction};
+use crate::mutants::Mutant;
 use crate::parser::Statement;
 use crate::syntax::{Access, Command, Definition};
 use crate::table::Table;
@@ -282,13 +283,13 @@ impl<S: Store> Session<S> {
                 if matches!(result, Ok(_) | Err(crate::Error::Mistake(_))) {
                     self.state = State::Open(txn);
                 } else {
-                    planted!(FailedTransactionForgotten, self.state = State::Idle);
+                    planted!(Mutant::FailedTransactionForgotten, self.state = State::Idle);
                 }
                 return result;
             }
             let mut is_aborted: bool = result.as_ref().is_err_and(MayAbort::is_aborted);
             planted!(
-                UnknownCommitRetried,
+                Mutant::UnknownCommitRetried,
                 is_aborted = result.as_ref().is_err_and(|e| e.may_pass())
             );
             if !(is_aborted || is_outdated) || !attempts.pause(&self.link).await {
@@ -351,7 +352,7 @@ impl<S: Store> Session<S> {
             (_, Some(write), None) => {
                 let txn = Transaction::new(&self.link, attempts.begin(&self.link).await?, memory);
                 let rows: Outcome<Rows<S>, S> = executor.write(query, write, &txn).await;
-                if rows.is_err() && planted!(HalfStatementCommits) {
+                if rows.is_err() && planted!(Mutant::HalfStatementCommits) {
                     _ = txn.step(kv_router::TxnOp::Commit).await;
                 }
                 let (rows, version) = txn.finish(rows).await?;

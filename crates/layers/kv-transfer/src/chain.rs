@@ -10,6 +10,7 @@ use kv_types::planted;
 use crate::clocks::SourceTime;
 use crate::continuous::ChangeFile;
 use crate::file::{EXTENSION, Entry, Files, Flaw, Header, Reader, Tally, time};
+use crate::mutants::Mutant;
 use crate::record::Record;
 
 /// The backups in a directory.
@@ -258,7 +259,7 @@ impl Chain {
         }
         for (number, layer) in self.layers.iter_mut().enumerate() {
             if layer.key()?.zip(lowest.as_ref()).is_some_and(|(own, lowest)| *own.0 == lowest.0) {
-                planted!(OldestFileCounts, self.current = number);
+                planted!(Mutant::OldestFileCounts, self.current = number);
                 layer.take()?;
             }
         }

@@ -10,6 +10,7 @@ use kv_types::planted;
 use kv_types::wire::AdminRequest;
 
 use crate::moment;
+use crate::mutants::Mutant;
 use crate::record::{Item, Record};
 
 /// A moment of a cluster, and how far its time was behind the wall clocks then.
@@ -69,7 +70,7 @@ pub async fn advance_time<S: Store>(
     past: Timestamp,
     force: bool,
 ) -> Result<bool, S::Error> {
-    planted!(RestoreDoesNotAdvance, return Ok(true));
+    planted!(Mutant::RestoreDoesNotAdvance, return Ok(true));
 
     match store.call(Call::Admin(AdminRequest::AdvanceTime { past, force })).await {
         Ok(_) => Ok(true),

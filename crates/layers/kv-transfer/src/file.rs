@@ -41,6 +41,7 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::clocks::SourceTime;
 use crate::moment;
+use crate::mutants::Mutant;
 use crate::record::{Item, Record};
 
 /// The end of a backup's name.
@@ -466,7 +467,7 @@ impl Reader {
         }
         let (told, stored) = (self.fill([0; 8])?, self.fill(vec![0; stored_bytes])?);
         self.checksum = checksum(self.checksum, lengths, &stored);
-        if self.checksum != u64::from_le_bytes(told) && !planted!(BackupChecksumIgnored) {
+        if self.checksum != u64::from_le_bytes(told) && !planted!(Mutant::BackupChecksumIgnored) {
             return Err(damage);
         }
         let content = lz4_flex::decompress(&stored, content_bytes).ok();

@@ -13,6 +13,7 @@ use kv_types::planted;
 use kv_types::values::{KeyOp, Kind, Output};
 
 use crate::cluster::{Cluster, side_by_side};
+use crate::mutants::Mutant;
 use crate::record::{Record, quoted};
 
 /// The number of keys that are asked for at a time.
@@ -50,7 +51,7 @@ impl Kinds {
         let read = |bytes: Bytes| async move {
             let key = Key { keyspace, bytes };
             if let Output::Kind(kind) = cluster.peek(&key, KeyOp::Kind).await?
-                && !planted!(StoredKindsIgnored)
+                && !planted!(Mutant::StoredKindsIgnored)
             {
                 kinds.lock().unwrap_or_else(PoisonError::into_inner).insert(key.bytes, Some(kind));
             }

@@ -13,6 +13,7 @@ use kv_types::values::{ErrorKind, Head, KeyOp, Op};
 use crate::cluster::Cluster;
 use crate::continuous::PROGRESS_PREFIX;
 use crate::etcd::leased_etcd_keys;
+use crate::mutants::Mutant;
 
 /// The marked keys that are read at a time.
 const READS_MAX: usize = 64;
@@ -49,7 +50,7 @@ async fn owned_version<S: Handle>(
     let Some(key) = lease::named_by(&row.key.bytes) else { return Ok(None) };
     // Without a mark the versions must be equal, and the key need not be read.
     let mut is_marked = Head::from_value(&row.found.value)?.bytes > 0;
-    planted!(BackupKeepsStickyKeys, is_marked = false);
+    planted!(Mutant::BackupKeepsStickyKeys, is_marked = false);
     if !is_marked {
         return Ok(Some((key, row.found.version)));
     }
@@ -86,7 +87,7 @@ impl Omitted {
     ) -> Result<Self, S::Error> {
         let mut leased: BTreeMap<Key, Timestamp> = leased_keys(cluster, system, at).await?;
         leased.extend(leased_etcd_keys(cluster, etcd, at).await?);
-        planted!(BackupKeepsLeasedKeys, leased.clear());
+        planted!(Mutant::BackupKeepsLeasedKeys, leased.clear());
         Ok(Self { system, leased })
     }
 

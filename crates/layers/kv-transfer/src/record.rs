@@ -137,7 +137,7 @@ impl Record {
         [Some(self.key.clone()), Some(value), kind, field, expires, field_expires]
     }
 
-    /// Returns whether a cluster of level 0 can hold the record.
+    /// Returns whether the record is a string without a TTL.
     pub fn is_plain(&self) -> bool {
         matches!(self, Self { item: Item::String(_), expires: None, .. })
     }

@@ -2,7 +2,7 @@
 //!
 //! A *seal* is a setting of a keyspace that names one client session. The shards reject the writes of all others, so a
 //! stray client cannot make a standby differ from its source. A later run of the restore seals again, which also stops
-//! the earlier one. Without format version 4 or admin permission, a restore runs without seals.
+//! the earlier one. Without admin permission, a restore runs without seals.
 
 use kv_router::{Call, CallError};
 use kv_task::{Handle, StoreError as _, answer, catalog};

@@ -20,6 +20,7 @@ use kv_types::values::{
 use crate::atomic::Existing;
 use crate::clocks::SourceTime;
 use crate::cluster::{Cluster, Sizes, side_by_side};
+use crate::mutants::Mutant;
 use crate::record::{Item, Record};
 use crate::{Error, load, moment};
 
@@ -101,7 +102,7 @@ pub async fn import_with<S: Handle, E: From<Error<S::Error>>>(
         if is_wanted {
             round.push(record);
             if round.is_full(cluster.sizes) || count == numbers.end {
-                planted!(BookmarkBeforeRound, note(count));
+                planted!(Mutant::BookmarkBeforeRound, note(count));
                 round.store(cluster, keyspace).await?;
                 note(count);
             }
@@ -211,11 +212,12 @@ impl Round {
 /// The records of a key that no later one replaces. In a repeated round the others would meet the type of that one.
 fn lasting(mut records: Vec<Record>, keyspace: KeyspaceId) -> Vec<Record> {
     let Some(last @ 1..) = records.iter().rposition(replaces) else { return records };
-    planted!(ReplacedRecordsWritten, return records);
+    planted!(Mutant::ReplacedRecordsWritten, return records);
     let rest: Vec<Record> = records.split_off(last);
     // Several strings of one key may be siblings.
-    records
-        .retain(|record| keyspace.is_eventual() && replaces(record) && !planted!(LastSiblingOnly));
+    records.retain(|record| {
+        keyspace.is_eventual() && replaces(record) && !planted!(Mutant::LastSiblingOnly)
+    });
     records.extend(rest);
     records
 }
@@ -307,7 +309,7 @@ pub(crate) fn updates(part: &[Record]) -> Vec<Op> {
     let mut updates: Vec<Op> = match item {
         Item::String(value) => return vec![set(value.clone(), *expires)],
         Item::Element { index: 0, .. } => vec![Op::Key(KeyOp::Delete), push(values)],
-        Item::Element { .. } if planted!(ListNotTrimmed) => vec![push(values)],
+        Item::Element { .. } if planted!(Mutant::ListNotTrimmed) => vec![push(values)],
         // The trim takes back what an interrupted import has pushed behind its bookmark.
         Item::Element { index, .. } => vec![Op::List(ListOp::Trim(0, index - 1)), push(values)],
         Item::Member(_) => vec![Op::Set(SetOp::Add(values))],

@@ -27,6 +27,7 @@ use crate::cluster::Cluster;
 use crate::continuous::PROGRESS_PREFIX;
 use crate::leased::Omitted;
 use crate::load::{operations, patiently};
+use crate::mutants::Mutant;
 use crate::record::{Item, quoted};
 use crate::value::{PageCursor, Value};
 
@@ -271,7 +272,7 @@ impl<'a, S: Handle> Undelete<'a, S> {
                 let version = answer::description(&described).map(|key| key.version);
                 let mut is_expected: bool =
                     version.filter(|it| !self.incomplete.contains(it)) == *expected;
-                planted!(UndeleteOverwrites, is_expected = true);
+                planted!(Mutant::UndeleteOverwrites, is_expected = true);
                 if is_expected {
                     if !ops.is_empty() {
                         txn.run(key.clone(), ops.clone()).await?;

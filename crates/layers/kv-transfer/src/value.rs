@@ -183,7 +183,7 @@ impl<S: Handle> Value<'_, S> {
 
     fn page_op(&self, done: u64, last: Option<Bytes>, count: u64) -> Result<Op, Error<S::Error>> {
         let (first, end) = (done.cast_signed(), (done + count - 1).cast_signed());
-        let behind = |name: &Bytes| [&name[..], &[planted!(PageSkipsName).into()]].concat();
+        let behind = |name: &Bytes| [&name[..], &[planted!(Mutant::PageSkipsName).into()]].concat();
         let from: Bytes = last.as_ref().map(behind).unwrap_or_default().into();
         Ok(match self.head.kind {
             Kind::String => Op::String(StringOp::Get),
@@ -231,7 +231,7 @@ impl<S: Handle> Value<'_, S> {
 
     /// The result of a read, or all siblings if the key has several.
     async fn read(&self, op: Op) -> Result<Output, S::Error> {
-        let at: Option<Timestamp> = (!planted!(ElementsReadLate)).then_some(self.at);
+        let at: Option<Timestamp> = (!planted!(Mutant::ElementsReadLate)).then_some(self.at);
         match self.cluster.run(&self.key, op, at).await {
             Err(error) if error.kind() == Some(ErrorKind::Conflict) => {
                 self.cluster.act(&self.key, Action::Siblings).await

@@ -1,11 +1,7 @@
 //! The position of a watch, as text that an application can store.
 //!
-//! | type | text |
-//! |---|---|
-//! | [`Cursor`], as in release 0.3.0 | `VERSION-KEYSPACE-CHECKSUM` |
-//! | [`ScopedCursor`] | `VERSION-KEYSPACE-CLUSTER-SUBJECT-CHECKSUM`, with hashes of the cluster id and the subject |
-//!
-//! Both types parse both forms. The checksum matters because a wrong digit would silently skip changes.
+//! The text is `VERSION-KEYSPACE-CLUSTER-SUBJECT-CHECKSUM`, with hashes of the cluster id and the subject. Stored cursors
+//! of earlier releases can lack the two hashes. The checksum matters because a wrong digit would silently skip changes.
 
 use std::fmt;
 use std::str::FromStr;
@@ -16,21 +12,15 @@ use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use crate::watch::Subject;
 
-/// A position in a keyspace's change feed, from which a watch can resume. To store one, prefer a [`ScopedCursor`].
+/// A position in a keyspace's change feed, from which a watch can resume. It also identifies its cluster and its key or
+/// prefix, so that no other watch accepts it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Cursor {
     /// The keyspace.
     pub keyspace: KeyspaceId,
     /// The version up to which all changes have been delivered.
     pub version: Timestamp,
-}
-
-/// A cursor that also identifies its cluster and its key or prefix, so that no other watch accepts it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct ScopedCursor {
-    /// The position.
-    pub cursor: Cursor,
-    /// None if it was made from a plain cursor.
+    /// None if any watch of the keyspace accepts it.
     pub(crate) scope: Option<Scope>,
 }
 
@@ -51,7 +41,12 @@ impl Scope {
     }
 }
 
-impl ScopedCursor {
+impl Cursor {
+    /// A cursor that any watch of the keyspace accepts.
+    pub fn new(keyspace: KeyspaceId, version: Timestamp) -> Self {
+        Self { keyspace, version, scope: None }
+    }
+
     /// The version after which a watch of this keyspace and scope resumes.
     pub(crate) fn version_for(
         self,
@@ -61,12 +56,12 @@ impl ScopedCursor {
         let own: Scope = self.scope.unwrap_or(scope);
         let other: &str = if own.cluster != scope.cluster {
             "cluster"
-        } else if self.cursor.keyspace != keyspace {
+        } else if self.keyspace != keyspace {
             "keyspace"
         } else if own.subject != scope.subject {
             "key or prefix"
         } else {
-            return Ok(self.cursor.version);
+            return Ok(self.version);
         };
         Err(ErrorKind::Invalid.because(format!(
             "the cursor belongs to another {other}; watch that {other}, or discard the cursor and \
@@ -87,19 +82,13 @@ impl ScopedCursor {
         };
         let (version, keyspace) =
             (Timestamp(fields[0].parse().ok()?), KeyspaceId(fields[1].parse().ok()?));
-        Some(Self { cursor: Cursor { keyspace, version }, scope })
+        Some(Self { keyspace, version, scope })
     }
 }
 
-impl From<Cursor> for ScopedCursor {
-    fn from(cursor: Cursor) -> Self {
-        Self { cursor, scope: None }
-    }
-}
-
-impl fmt::Display for ScopedCursor {
+impl fmt::Display for Cursor {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Cursor { keyspace, version } = self.cursor;
+        let Self { keyspace, version, .. } = *self;
         let mut checksum: u64 = xxh3_64_with_seed(&version.0.to_be_bytes(), keyspace.0.into());
         write!(f, "{version}-{}", keyspace.0)?;
         for hash in self.scope.iter().flat_map(|scope| [scope.cluster, scope.subject]) {
@@ -110,7 +99,7 @@ impl fmt::Display for ScopedCursor {
     }
 }
 
-impl FromStr for ScopedCursor {
+impl FromStr for Cursor {
     type Err = ValueError;
 
     fn from_str(text: &str) -> Result<Self, ValueError> {
@@ -123,33 +112,17 @@ impl FromStr for ScopedCursor {
     }
 }
 
-impl fmt::Display for Cursor {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        ScopedCursor::from(*self).fmt(f)
-    }
-}
-
-impl FromStr for Cursor {
-    type Err = ValueError;
-
-    fn from_str(text: &str) -> Result<Self, ValueError> {
-        text.parse().map(|scoped: ScopedCursor| scoped.cursor)
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
     fn both_forms_round_trip_and_reject_changed_or_truncated_text() {
-        let cursor =
-            Cursor { keyspace: KeyspaceId(7), version: Timestamp(471_298_447_643_246_592) };
+        let cursor = Cursor::new(KeyspaceId(7), Timestamp(471_298_447_643_246_592));
         for scope in [None, Some(Scope::new(ClusterId(9), &Subject::prefix("a/")))] {
-            let scoped = ScopedCursor { cursor, scope };
+            let scoped = Cursor { scope, ..cursor };
             let text: String = scoped.to_string();
             assert_eq!(format!("{text}\r\n").parse(), Ok(scoped));
-            assert_eq!(text.parse(), Ok(cursor));
             for at in 0..text.len() {
                 let other: char = if &text[at..=at] == "1" { '2' } else { '1' };
                 let changed: String = format!("{}{other}{}", &text[..at], &text[at + 1..]);

@@ -27,6 +27,7 @@ use kv_types::time::Instant;
 use kv_types::values::{ErrorKind, KeyOp, Lifetime, Only, Op, Output, StringOp, ValueError};
 
 use crate::dropped::Tombstone;
+use crate::mutants::Mutant;
 use crate::watch::shard_count;
 use crate::{PAUSE, schema, set_feed};
 
@@ -195,7 +196,8 @@ impl<S: Store + 'static> Leases<S> {
         let key: Key = self.own(id.key());
         let found = answer::found(self.store.call(Call::Get { key: key.clone() }).await?);
         let Value::String(value) = found.ok_or_else(|| ended(id))?.value;
-        let only: Only = if planted!(RenewalAfterEnd) { Only::Always } else { Only::Present };
+        let only: Only =
+            if planted!(Mutant::RenewalAfterEnd) { Only::Always } else { Only::Present };
         let op = Op::String(StringOp::Set(value.clone(), only, Lifetime::Default));
         match self.output(Call::Run { key, op: op.into(), at: None }).await? {
             Output::Int(0) => Err(ended(id).into()),
@@ -262,7 +264,7 @@ impl<S: Store + 'static> Leases<S> {
     pub async fn attach(&self, txn: TxnHandle, id: LeaseId, key: &Key) -> Result<(), S::Error> {
         check_key(key)?;
         if self.read(txn, TxnOp::Get { key: self.own(id.key()) }).await?.is_none()
-            && !planted!(AttachedAfterEnd)
+            && !planted!(Mutant::AttachedAfterEnd)
         {
             return Err(ended(id).into());
         }
@@ -360,7 +362,7 @@ impl<S: Store + 'static> Leases<S> {
                 return Ok(Ending::Missing);
             };
             let mut is_renewed: bool = expected.is_some_and(|expected| expected != version);
-            planted!(ReaperIgnoresRenewal, is_renewed = false);
+            planted!(Mutant::ReaperIgnoresRenewal, is_renewed = false);
             if is_renewed {
                 return Ok(Ending::Renewed { version, ttl: ttl_of(&value) });
             }
@@ -389,7 +391,7 @@ impl<S: Store + 'static> Leases<S> {
     ) -> Result<(), S::Error> {
         if let Attachment::Owned(key) = state {
             let mut is_still_owned: bool = is_owned(&row, self.describe_locked(txn, &key).await?);
-            planted!(LeaseEndSkipsRecheck, is_still_owned = true);
+            planted!(Mutant::LeaseEndSkipsRecheck, is_still_owned = true);
             if is_still_owned {
                 self.step(txn, TxnOp::Delete { key }).await?;
             }
@@ -421,7 +423,7 @@ impl<S: Store + 'static> Leases<S> {
                     Ok(_) => Attachment::Detached,
                     Err(error) => match error.kind() {
                         Some(ErrorKind::NoKeyspace) => {
-                            planted!(DroppedKeyOutlivesLease, return Ok(None));
+                            planted!(Mutant::DroppedKeyOutlivesLease, return Ok(None));
                             Attachment::Dropped(key.keyspace)
                         }
                         // A row that names an invalid key must not keep the lease alive.
@@ -481,6 +483,6 @@ impl<S: Store + 'static> Leases<S> {
 
 /// Returns whether the lease of a row owns the key with this description.
 fn is_owned(row: &Row, key: Option<Description>) -> bool {
-    planted!(ReaperIgnoresVersion, return key.is_some());
+    planted!(Mutant::ReaperIgnoresVersion, return key.is_some());
     key.is_some_and(|key| key.is_owned_by(row.found.version))
 }

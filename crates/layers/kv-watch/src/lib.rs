@@ -12,6 +12,8 @@ mod dropped;
 mod lease;
 mod listing;
 mod lock;
+#[doc(hidden)]
+pub mod mutants;
 mod reaper;
 mod recent;
 mod shared_lease;
@@ -19,7 +21,7 @@ mod watch;
 
 use std::time::Duration;
 
-pub use cursor::{Cursor, ScopedCursor};
+pub use cursor::Cursor;
 pub use kv_task::catalog::schema;
 pub use lease::{LEASE_KEYS_MAX, LEASED_KEY_BYTES_MAX, LeaseInfo, Leases, time_left};
 pub use listing::{LeaseSummary, LockSummary};

@@ -19,6 +19,7 @@ use kv_types::values::{ErrorKind, ValueError};
 use crate::PAUSE;
 use crate::cursor::Cursor;
 use crate::lease::Leases;
+use crate::mutants::Mutant;
 use crate::watch::{Event, Subject, Watch};
 
 /// The longest name of a lock, and the longest value of a place. Each waiter reads the whole line.
@@ -111,7 +112,7 @@ impl<S: Store + 'static> Leases<S> {
                         .await?
                 }
             }
-            planted!(WaiterJumpsLine, return Ok(()));
+            planted!(Mutant::WaiterJumpsLine, return Ok(()));
         }
     }
 
@@ -139,7 +140,7 @@ impl<S: Store + 'static> Leases<S> {
         subject: Subject,
         version: Timestamp,
     ) -> Result<Timestamp, S::Error> {
-        let cursor = Cursor { keyspace: self.system, version };
+        let cursor = Cursor::new(self.system, version);
         let mut watch =
             Watch::after(self.store.clone(), cursor, subject, self.shard_count).without_values();
         loop {
@@ -193,7 +194,7 @@ impl<S: Store + 'static> Leases<S> {
         let holder: &Place =
             line.first().filter(|it| it.token == token).ok_or_else(|| not_holder(name, token))?;
         kv_types::mark!(LockGuarded);
-        planted!(GuardTakesNoLock, return Ok(()));
+        planted!(Mutant::GuardTakesNoLock, return Ok(()));
         let found =
             self.read(txn, TxnOp::Get { key: self.own(key_of(name, holder.lease)) }).await?;
         Ok(found

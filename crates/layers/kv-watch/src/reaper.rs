@@ -28,6 +28,7 @@ use kv_types::time::Instant;
 use crate::PAUSE;
 use crate::dropped::Tombstone;
 use crate::lease::{Ending, Leases, lease_of, running_time_left, time_left, ttl_of};
+use crate::mutants::Mutant;
 use crate::watch::{Event, Start, Subject, Watch};
 
 /// The most expiries in flight: a quarter of the requests that a connection may have open.
@@ -106,7 +107,7 @@ impl Schedule {
             }
             None => ttl,
         };
-        planted!(ReaperTrustsClusterTime, wait = wait * 2 / 3);
+        planted!(Mutant::ReaperTrustsClusterTime, wait = wait * 2 / 3);
         self.set(id, Timer { version, ttl, due: now + wait, is_orphan: false });
     }
 
@@ -248,7 +249,7 @@ impl<S: Store + 'static> Leases<S> {
                 }));
             }
             planted!(
-                ReaperAwaitsAllExpiries,
+                Mutant::ReaperAwaitsAllExpiries,
                 while !running.is_empty() {
                     next_finished(&mut running).await
                 }

@@ -24,7 +24,8 @@ use kv_types::values::{ErrorKind, Head, ValueError};
 use kv_types::{planted, ring};
 
 use crate::PAUSE;
-use crate::cursor::{Cursor, Scope, ScopedCursor};
+use crate::cursor::{Cursor, Scope};
+use crate::mutants::Mutant;
 
 /// The time between two marks of progress.
 const PROGRESS: Duration = Duration::from_secs(1);
@@ -87,9 +88,8 @@ pub enum Start {
     /// Deliver all commits after this version.
     After(Timestamp),
     /// Resume an earlier watch: deliver all commits after its cursor.
-    Cursor(Cursor),
-    /// Like `Cursor`, but rejects a cursor of another cluster, key or prefix.
-    Resume(ScopedCursor),
+    /// A cursor of another cluster, key or prefix is rejected.
+    Resume(Cursor),
 }
 
 /// The changes of one transaction, batch or write.
@@ -181,7 +181,6 @@ impl<S: Store + 'static> Watch<S> {
         let after: Timestamp = match start {
             Start::Now | Start::Snapshot => now,
             Start::After(version) => version,
-            Start::Cursor(cursor) => ScopedCursor::from(cursor).version_for(keyspace, scope)?,
             Start::Resume(cursor) => cursor.version_for(keyspace, scope)?,
         };
         if after > now {
@@ -190,7 +189,7 @@ impl<S: Store + 'static> Watch<S> {
             return Err(ErrorKind::Invalid.because(message).into());
         }
         let mut watch =
-            Self::after(store, Cursor { keyspace, version: after }, subject, map.shard_count());
+            Self::after(store, Cursor::new(keyspace, after), subject, map.shard_count());
         watch.scope = Some(scope);
         // One shard tells at once of a missing feed or right. The others may have floors of their own.
         let probe: Box<Question> = watch.question(&watch.lanes[0], Some(after));
@@ -202,7 +201,7 @@ impl<S: Store + 'static> Watch<S> {
 
     /// A watch behind an issued version, without a first mark. No node is asked.
     pub fn after(store: S, cursor: Cursor, subject: Subject, shard_count: u32) -> Self {
-        let Cursor { keyspace, version } = cursor;
+        let Cursor { keyspace, version, .. } = cursor;
         let (range, only) = subject.place(keyspace, shard_count);
         let lane = |shard: ShardId| Lane {
             shard,
@@ -231,9 +230,9 @@ impl<S: Store + 'static> Watch<S> {
         }
     }
 
-    /// Ties a cursor of this watch to its cluster and subject, for [`Start::Resume`].
-    pub fn scoped(&self, cursor: Cursor) -> ScopedCursor {
-        ScopedCursor { cursor, scope: self.scope }
+    /// Ties a cursor to the cluster and subject of this watch, like those of its events.
+    pub fn scoped(&self, cursor: Cursor) -> Cursor {
+        Cursor { scope: self.scope, ..cursor }
     }
 
     /// The same watch without the values of strings.
@@ -292,14 +291,18 @@ impl<S: Store + 'static> Watch<S> {
         let keyspace: KeyspaceId = self.range.start.keyspace;
         loop {
             if let Some(commit) = self.ready.pop_front() {
-                let mut cursor = Cursor { keyspace, version: commit.version };
+                let mut cursor = Cursor { keyspace, version: commit.version, scope: self.scope };
                 planted!(
-                    CursorTooFar,
+                    Mutant::CursorTooFar,
                     cursor.version = self.ready.front().map_or(self.mark, |next| next.version)
                 );
                 return Poll::Ready(Ok(Event::Commit(commit, cursor)));
             } else if self.progress.take_if(|due| *due <= self.mark).is_some() {
-                return Poll::Ready(Ok(Event::Progress(Cursor { keyspace, version: self.mark })));
+                return Poll::Ready(Ok(Event::Progress(Cursor {
+                    keyspace,
+                    version: self.mark,
+                    scope: self.scope,
+                })));
             }
             self.ask();
             if !self.take_answers(context)? {
@@ -373,8 +376,8 @@ impl<S: Store + 'static> Watch<S> {
     /// Makes commits of the changes that all shards have passed.
     fn merge(&mut self) {
         let marks = self.lanes.iter().map(|lane| lane.position.mark());
-        self.mark =
-            if planted!(WatchPassesShard) { marks.max() } else { marks.min() }.unwrap_or(self.mark);
+        self.mark = if planted!(Mutant::WatchPassesShard) { marks.max() } else { marks.min() }
+            .unwrap_or(self.mark);
         let mut commits: BTreeMap<Timestamp, Vec<Change>> = BTreeMap::new();
         for Lane { changes, .. } in &mut self.lanes {
             let count: usize = changes.partition_point(|(at, _)| *at <= self.mark);

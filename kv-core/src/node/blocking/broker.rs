@@ -4,16 +4,17 @@ use alloc::collections::{BTreeMap, VecDeque};
 use alloc::vec::Vec;
 use core::mem;
 
-use crate::id::RequestHandle;
-use crate::meeting::{BYTES_MAX, Message, Reply, Serial, Topics};
+use kv_types::id::RequestHandle;
+use kv_types::meeting::{BYTES_MAX, Message, Reply, Serial, Topics};
+use kv_types::time::Instant;
+use kv_types::wire::Refusal;
+
 use crate::node::shared::held::{Answers, Held, SILENCE_MAX, release_old};
-use crate::time::Instant;
-use crate::wire::Refusal;
 
 /// The most bytes of messages that wait for one gate. Beyond them the oldest are lost.
 const QUEUE_BYTES_MAX: usize = 2 * BYTES_MAX;
 /// The most gates: a node has one, and its last life may not be forgotten yet.
-const LISTENERS_MAX: usize = 2 * crate::cluster::MEMBERS_MAX;
+const LISTENERS_MAX: usize = 2 * kv_types::cluster::MEMBERS_MAX;
 /// The number of messages of which a copy is recognised.
 const REMEMBERED_MAX: usize = 16 * 1024;
 

@@ -1,4 +1,4 @@
-//! Questions for [changes](crate::feed) that wait for news.
+//! Questions for [changes](kv_types::feed) that wait for news.
 //!
 //! A question is read at once. If the shard has nothing for it, the leader holds it, and reads it again when the feed
 //! has grown. Any applied state gives a right answer, so no leadership is confirmed; a deposed leader only has no news.
@@ -7,15 +7,16 @@ use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
-use crate::feed::{Changes, End, Question};
-use crate::id::{RequestHandle, ShardId, Timestamp};
-use crate::machine::Query;
+use kv_types::feed::{Changes, End, Question};
+use kv_types::id::{RequestHandle, ShardId, Timestamp};
+use kv_types::machine::Query;
+use kv_types::storage::{Read, StorageRequest};
+use kv_types::time::Instant;
+use kv_types::wire::ClientReply;
+
 use crate::node::Output;
 use crate::node::shared::Core;
 use crate::node::shared::held::HOLD;
-use crate::storage::{Read, StorageRequest};
-use crate::time::Instant;
-use crate::wire::ClientReply;
 
 /// The most questions that a node holds. Further ones are answered at once, and their readers pause.
 const HELD_MAX: usize = 8_192;

@@ -1,4 +1,4 @@
-//! Blocking reads and publications of Redis' clients, in the memory of leaders ([`meeting`](crate::meeting) has the
+//! Blocking reads and publications of Redis' clients, in the memory of leaders ([`meeting`](kv_types::meeting) has the
 //! protocol): the wait queues of keys at the leaders of their shards, and the [`broker`] at the meta leader. The
 //! questions of watches wait here too, in [`feeds`] and [`revisions`].
 //!
@@ -12,17 +12,18 @@ use alloc::boxed::Box;
 use alloc::vec::Vec;
 use core::time::Duration;
 
+use kv_types::feed::Question;
+use kv_types::id::{Epoch, RequestHandle, ShardId};
+use kv_types::machine::Query;
+use kv_types::meeting::{BYTES_MAX, Reply, Request};
+use kv_types::op::KEY_BYTES_MAX;
+use kv_types::time::Instant;
+use kv_types::wire::{ClientReply, Refusal};
+
 use super::shared::Core;
 use super::shared::checks::check_size;
 use super::shared::held::{Answers, Held};
 use super::shared::wait_queues::Leadership;
-use crate::feed::Question;
-use crate::id::{Epoch, RequestHandle, ShardId};
-use crate::machine::Query;
-use crate::meeting::{BYTES_MAX, Reply, Request};
-use crate::op::KEY_BYTES_MAX;
-use crate::time::Instant;
-use crate::wire::{ClientReply, Refusal};
 use broker::Broker;
 use feeds::Feeds;
 use revisions::Revisions;

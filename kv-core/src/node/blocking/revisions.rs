@@ -6,14 +6,15 @@ use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use core::mem;
 
-use crate::id::{RequestHandle, ShardId, Timestamp};
-use crate::machine::Query;
+use kv_types::id::{RequestHandle, ShardId, Timestamp};
+use kv_types::machine::Query;
+use kv_types::storage::{Read, StorageRequest};
+use kv_types::time::Instant;
+use kv_types::wire::ClientReply;
+
 use crate::node::Output;
 use crate::node::shared::Core;
 use crate::node::shared::held::HOLD;
-use crate::storage::{Read, StorageRequest};
-use crate::time::Instant;
-use crate::wire::ClientReply;
 
 /// The most reads that a node holds. Each etcd port has one, and further ones are answered at once.
 const HELD_MAX: usize = 1_024;

@@ -13,14 +13,14 @@ use core::cmp::Reverse;
 use core::mem;
 use core::time::Duration;
 
+use kv_types::id::{NodeId, Round, ShardId};
+use kv_types::wire::{Confirmation, Lead, PeerMessage};
 use smallvec::{SmallVec, smallvec};
 
 use super::silence;
-use crate::id::{NodeId, Round, ShardId};
 use crate::node::LinkState;
 use crate::node::shared::Core;
 use crate::node::shared::replica::Replica;
-use crate::wire::{Confirmation, Lead, PeerMessage};
 
 /// The part of a heartbeat after which a round is given up if reads wait for it, so that one dead
 /// peer or lost message does not delay the reads of other shards for long.

@@ -28,12 +28,13 @@
 use alloc::vec::Vec;
 use core::time::Duration;
 
-use crate::id::{NodeId, ShardId};
+use kv_types::id::{NodeId, ShardId};
+use kv_types::time::Instant;
+
 use crate::node::TimerReason;
 use crate::node::shared::Core;
 use crate::node::shared::link::Link;
 use crate::raft::Role;
-use crate::time::Instant;
 
 /// The silence of a leader's node after which its followers look for themselves.
 pub(super) fn signs_patience(core: &Core) -> Duration {

@@ -14,12 +14,13 @@ use alloc::vec::Vec;
 use core::mem;
 use core::time::Duration;
 
+use kv_types::id::NodeId;
+use kv_types::time::Instant;
+use kv_types::txn::TxnId;
+use kv_types::wire::{PeerMessage, TxnMessage, Wait};
+
 use super::{cycles, on_deadlock, pause};
-use crate::id::NodeId;
 use crate::node::shared::Core;
-use crate::time::Instant;
-use crate::txn::TxnId;
-use crate::wire::{PeerMessage, TxnMessage, Wait};
 
 /// The time to wait for answers to a poll.
 const ANSWER_MAX: Duration = Duration::from_millis(300);

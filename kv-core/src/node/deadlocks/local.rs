@@ -6,16 +6,17 @@
 use alloc::collections::{BTreeSet, VecDeque};
 use alloc::vec::Vec;
 
+use kv_types::id::ShardId;
+use kv_types::time::Instant;
+use kv_types::txn::TxnId;
+use kv_types::wire::Wait;
+
 use super::{blockers, cycles, on_deadlock};
 use crate::deadlock::EDGES_MAX;
-use crate::id::ShardId;
 use crate::node::shared::Core;
 use crate::node::shared::locking::Owner;
 use crate::node::shared::replica::Replica;
 use crate::node::shared::waiting::WaitingStep;
-use crate::time::Instant;
-use crate::txn::TxnId;
-use crate::wire::Wait;
 
 /// The most edges that one search follows. The detector finds the cycles beyond them.
 const SEARCHED_MAX: usize = 2_048;

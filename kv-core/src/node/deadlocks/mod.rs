@@ -21,13 +21,14 @@ use alloc::vec::Vec;
 use core::mem;
 use core::time::Duration;
 
+use kv_types::id::{NodeId, ShardId};
+use kv_types::time::Instant;
+use kv_types::txn::{AbortReason, Age, TxnId};
+use kv_types::wire::{PeerMessage, TxnMessage, Wait};
+
 use super::shared::Core;
 use super::shared::locking::{Locking, Owner};
 use crate::deadlock::{self, EDGES_MAX};
-use crate::id::{NodeId, ShardId};
-use crate::time::Instant;
-use crate::txn::{AbortReason, Age, TxnId};
-use crate::wire::{PeerMessage, TxnMessage, Wait};
 use detector::Detector;
 use local::LocalWaits;
 

@@ -2,8 +2,12 @@
 
 use core::mem;
 
+use kv_types::id::{LogIndex, NodeId, ShardId};
+use kv_types::wire::{
+    Confirmation, ForwardMessage, OracleMessage, PeerFrame, PeerMessage, RaftMessage, TxnMessage,
+};
+
 use super::stamps;
-use crate::id::{LogIndex, NodeId, ShardId};
 use crate::node::contact::confirm;
 use crate::node::members::{formation, gossip, handover, zones};
 use crate::node::reads::safe_time;
@@ -12,9 +16,6 @@ use crate::node::shared::phase::Phase;
 use crate::node::shared::waiting::ReplyTo;
 use crate::node::txn::finish;
 use crate::node::{Event, IgnoreReason, Node, Output, deadlocks};
-use crate::wire::{
-    Confirmation, ForwardMessage, OracleMessage, PeerFrame, PeerMessage, RaftMessage, TxnMessage,
-};
 
 impl Node {
     pub(crate) fn on_frame(&mut self, frame: PeerFrame) {

@@ -4,17 +4,18 @@
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
-use crate::cluster::ClusterMap;
+use kv_types::cluster::ClusterMap;
+use kv_types::id::{LogIndex, NodeId, ShardId};
+use kv_types::storage::{HardState, RecoveredGroup, StorageDamage, StorageReply};
+use kv_types::wire::{ClientReply, MapMessage, PeerFrame, PeerMessage, Refusal};
+
 use crate::gossip::GossipMessage;
-use crate::id::{LogIndex, NodeId, ShardId};
 use crate::node::members::{formation, gossip, handover, map, zones};
 use crate::node::shared::notices::CommitNotices;
 use crate::node::shared::pacing::PendingBytes;
 use crate::node::shared::phase::Phase;
 use crate::node::timestamps::oracle::Oracle;
-use crate::node::{Event, Input, Node, Output};
-use crate::storage::{HardState, RecoveredGroup, StorageDamage, StorageReply};
-use crate::wire::{ClientReply, MapMessage, PeerFrame, PeerMessage, Refusal};
+use crate::node::{Arrival, Event, Node, Output};
 
 impl Node {
     /// Begins to run as a member, with the replicas that the node has stored.
@@ -210,8 +211,8 @@ impl Node {
     }
 
     /// Ignores all but the reads that the store was still working on, whose clients wait.
-    pub(crate) fn on_input_while_suspect(&mut self, input: Input) {
-        let Input::Stored(StorageReply::Read { handle, result }) = input else { return };
+    pub(crate) fn on_arrival_while_suspect(&mut self, arrival: Arrival) {
+        let Arrival::Stored(StorageReply::Read { handle, result }) = arrival else { return };
         self.blocking.feeds.reading.remove(&handle);
         match self.eventual.reads(handle) {
             true => self.eventual.on_read(&mut self.core, handle, result),

@@ -5,12 +5,14 @@ use alloc::string::ToString as _;
 use alloc::sync::Arc;
 use core::time::Duration;
 
+use kv_types::id::{NodeId, ShardId, Term, Timestamp};
+use kv_types::keyspace::Catalog;
+use kv_types::lease;
+use kv_types::machine::LocalSummary;
 use kv_types::status::{ShardStatus, Status};
+use kv_types::time::Instant;
+use kv_types::wire::ClientReply;
 
-use crate::id::{NodeId, ShardId, Term, Timestamp};
-use crate::keyspace::Catalog;
-use crate::lease;
-use crate::machine::LocalSummary;
 use crate::node::Node;
 use crate::node::members::gossip;
 use crate::node::shared::Core;
@@ -18,8 +20,6 @@ use crate::node::shared::replica::Replica;
 use crate::observe::{
     Demotion, Holdup, IndexReport, PeerContact, Ports, Report, SlowOperation, Span, Stage, Totals,
 };
-use crate::time::Instant;
-use crate::wire::ClientReply;
 
 /// The most requests that a report shows while they still wait.
 const WAITING_MAX: usize = 8;

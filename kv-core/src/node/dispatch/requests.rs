@@ -2,10 +2,15 @@
 
 use alloc::boxed::Box;
 
-use crate::access::Caller;
-use crate::etcd::{self, Freshness};
-use crate::id::{Epoch, RequestHandle, ShardId, Timestamp};
-use crate::machine::{Command, MetaCommand, Query, Run};
+use kv_types::access::Caller;
+use kv_types::etcd::{self, Freshness};
+use kv_types::id::{Epoch, RequestHandle, ShardId, Timestamp};
+use kv_types::machine::{Command, MetaCommand, Query};
+use kv_types::op::{Key, KeyRange};
+use kv_types::read::{Inspection, Run};
+use kv_types::values::{ErrorKind, Moment, Op, Script};
+use kv_types::wire::{AdminRequest, ClientReply, ClientRequest, NodeRequest, Refusal};
+
 use crate::node::members::{admin, forward, map};
 use crate::node::reads::at_replica;
 use crate::node::shared::batches::{BatchQuery, Subject};
@@ -13,10 +18,6 @@ use crate::node::shared::phase::Phase;
 use crate::node::shared::waiting::{LeaderQuery, ReplyTo, TxnPlace};
 use crate::node::txn::outcome;
 use crate::node::{Node, keyspaces, writes};
-use crate::op::{Key, KeyRange};
-use crate::read::Inspection;
-use crate::values::{ErrorKind, Moment, Op, Script};
-use crate::wire::{AdminRequest, ClientReply, ClientRequest, NodeRequest, Refusal};
 
 impl Node {
     /// Takes a request as far as the rights of its caller and the phase of the node allow.

@@ -2,7 +2,9 @@
 
 use core::mem;
 
-use crate::id::{Round, ShardId};
+use kv_types::id::{Round, ShardId};
+use kv_types::wire::ClientReply;
+
 use crate::node::contact::{confirm, silence};
 use crate::node::members::{formation, gossip, handover, map, zones};
 use crate::node::reads::safe_time;
@@ -13,7 +15,6 @@ use crate::node::timestamps::asking;
 use crate::node::txn::steps;
 use crate::node::{Event, Node, Output, replication, writes};
 use crate::raft::Role;
-use crate::wire::ClientReply;
 
 impl Node {
     /// Ends a step: collects from the touched shards everything that must be written, sent, applied

@@ -3,7 +3,11 @@
 use alloc::vec::Vec;
 use core::mem;
 
-use crate::id::{NodeId, Timestamp};
+use kv_types::id::{NodeId, Timestamp};
+use kv_types::read::ReadTime;
+use kv_types::values::Moment;
+use kv_types::wire::{ClientReply, Issued, Refusal};
+
 use crate::node::reads::at_replica::ReplicaReads;
 use crate::node::reads::safe_time;
 use crate::node::shared::Core;
@@ -12,9 +16,6 @@ use crate::node::shared::stamps::Reader;
 use crate::node::shared::waiting::Timing;
 use crate::node::timestamps::asking;
 use crate::node::{Node, writes};
-use crate::read::ReadTime;
-use crate::values::Moment;
-use crate::wire::{ClientReply, Issued, Refusal};
 
 impl Node {
     /// As meta leader: issues the timestamps that are due. Those for this node are used at once.

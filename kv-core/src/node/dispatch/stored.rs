@@ -3,9 +3,15 @@
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
-use crate::id::{LogId, LogIndex, RequestHandle, ShardId, Timestamp};
-use crate::level::FormatLevel;
-use crate::machine::Answer;
+use kv_types::id::{LogId, LogIndex, RequestHandle, ShardId, Timestamp};
+use kv_types::level::FormatLevel;
+use kv_types::op::{Page, WriteResult};
+use kv_types::read::Answer;
+use kv_types::storage::{Outcome, ReadError, StateHash, StorageReply};
+use kv_types::txn::{AbortReason, TxnOutcome};
+use kv_types::values::{ErrorKind, ValueError};
+use kv_types::wire::{ClientReply, Refusal, RefusalClass, TxnReply};
+
 use crate::node::members::{admin, formation, handover, map};
 use crate::node::reads::at_leader;
 use crate::node::reads::at_replica::ServedQuery;
@@ -15,11 +21,6 @@ use crate::node::shared::replies::aborted;
 use crate::node::shared::waiting::{Confirmation, Hold, LeaderQuery, PendingWrite, Timing};
 use crate::node::txn::finish;
 use crate::node::{Event, Node, Output, replication};
-use crate::op::{Page, WriteResult};
-use crate::storage::{Outcome, ReadError, StateHash, StorageReply};
-use crate::txn::{AbortReason, TxnOutcome};
-use crate::values::{ErrorKind, ValueError};
-use crate::wire::{ClientReply, Refusal, RefusalClass, TxnReply};
 
 impl Node {
     pub(crate) fn on_stored(&mut self, reply: StorageReply) {

@@ -6,14 +6,15 @@
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 
+use kv_types::eventual::{Placement, Progress, Ring};
+use kv_types::id::{KeyspaceId, NodeId, ShardId};
+use kv_types::keyspace::{Catalog, Keyspace, Setting};
+use kv_types::machine::LocalSummary;
+use kv_types::op::Key;
+use kv_types::ring::shard_of;
+
 use super::Eventual;
-use crate::eventual::{Placement, Progress, Ring};
-use crate::id::{KeyspaceId, NodeId, ShardId};
-use crate::keyspace::{Catalog, Keyspace, Setting};
-use crate::machine::LocalSummary;
 use crate::node::shared::Core;
-use crate::op::Key;
-use crate::ring::shard_of;
 
 /// The changes since all replicas last had their keys.
 #[derive(Debug, Default)]

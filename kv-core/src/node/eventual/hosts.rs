@@ -5,16 +5,17 @@ use alloc::vec::Vec;
 use core::cmp::Ordering;
 use core::time::Duration;
 
+use kv_types::eventual::{AHEAD_MS_MAX, Beacon, Body, Progress};
+use kv_types::id::{NodeId, Timestamp};
+use kv_types::keyspace::Setting;
+use kv_types::machine::LocalCommand;
+use kv_types::op::Key;
+use kv_types::time::Instant;
+
 use super::Eventual;
 use super::log::Purpose;
 use super::peer::{CommitNotices, Peer};
-use crate::eventual::{AHEAD_MS_MAX, Beacon, Body, Progress};
-use crate::id::{NodeId, Timestamp};
-use crate::keyspace::Setting;
-use crate::machine::LocalCommand;
 use crate::node::shared::Core;
-use crate::op::Key;
-use crate::time::Instant;
 
 /// The longest time between two beacons.
 const BEACON_PAUSE: Duration = Duration::from_millis(500);

@@ -4,20 +4,20 @@ use alloc::collections::{BTreeMap, VecDeque};
 use alloc::vec;
 use alloc::vec::Vec;
 
-use super::Eventual;
-use crate::eventual::{Body, Refused};
-use crate::id::{LogId, LogIndex, NodeId, RequestHandle, ShardId, Term, Timestamp};
-use crate::machine::{
-    Answer, Command, LocalAnswer, LocalCommand, LocalOutcome, LocalQuery, Query, Summary,
+use kv_types::eventual::{Body, Refused};
+use kv_types::id::{LogId, LogIndex, NodeId, RequestHandle, ShardId, Term, Timestamp};
+use kv_types::machine::{Command, LocalCommand, LocalOutcome, LocalQuery, Query, Summary};
+use kv_types::read::{Answer, LocalAnswer};
+use kv_types::storage::{
+    Entry, GroupWrite, HardState, Outcome, Read, ReadError, RecoveredGroup, StorageRequest,
 };
+use kv_types::wire::{ClientReply, Refusal};
+
+use super::Eventual;
 use crate::node::Output;
 use crate::node::shared::Core;
 use crate::node::shared::phase::Phase;
 use crate::observe::Stage;
-use crate::storage::{
-    Entry, GroupWrite, HardState, Outcome, Read, ReadError, RecoveredGroup, StorageRequest,
-};
-use crate::wire::{ClientReply, Refusal};
 
 /// The term of all entries.
 const TERM: Term = Term(1);

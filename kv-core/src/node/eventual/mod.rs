@@ -1,4 +1,4 @@
-//! The protocol of [eventual keyspaces](crate::eventual). It uses no leader, timestamp or session.
+//! The protocol of [eventual keyspaces](kv_types::eventual). It uses no leader, timestamp or session.
 //!
 //! A cell reaches a home in up to three ways: by a push after its write ([`serving`]), as a hint when
 //! the home is back ([`pushing`]), and by the next pass ([`passes`]). Only passes are relied on: the
@@ -21,14 +21,15 @@ use alloc::sync::Arc;
 use core::mem;
 use core::time::Duration;
 
+use kv_types::eventual::{Body, Message, Progress, Refused};
+use kv_types::id::{KeyspaceId, NodeId, RequestHandle};
+use kv_types::keyspace::Catalog;
+use kv_types::machine::{LocalCommand, LocalQuery, LocalSummary};
+use kv_types::time::Instant;
+use kv_types::wire::{ClientReply, PeerMessage, Refusal};
+
 use super::shared::Core;
-use crate::eventual::{Body, Message, Progress, Refused};
-use crate::id::{KeyspaceId, NodeId, RequestHandle};
-use crate::keyspace::Catalog;
-use crate::machine::{LocalCommand, LocalQuery, LocalSummary};
 use crate::tables::SortedMap;
-use crate::time::Instant;
-use crate::wire::{ClientReply, PeerMessage, Refusal};
 use absence::Moves;
 use log::{Log, Purpose};
 use peer::Peer;

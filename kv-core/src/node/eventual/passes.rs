@@ -5,12 +5,14 @@
 
 use core::mem;
 
+use kv_types::eventual::{Body, Refused};
+use kv_types::id::NodeId;
+use kv_types::machine::LocalQuery;
+use kv_types::read::LocalAnswer;
+
 use super::Eventual;
 use super::log::Purpose;
 use super::peer::{Begun, Errand, Pass};
-use crate::eventual::{Body, Refused};
-use crate::id::NodeId;
-use crate::machine::{LocalAnswer, LocalQuery};
 use crate::node::shared::Core;
 
 /// The rest after a pass as a multiple of its duration, and its limit as a multiple of the least pause.

@@ -5,11 +5,10 @@ use alloc::vec::Vec;
 use core::time::Duration;
 
 use bytes::Bytes;
-
-use crate::eventual::{Beacon, Body, Cells, Probe, Span};
-use crate::id::{LogIndex, RequestHandle};
-use crate::op::Key;
-use crate::time::Instant;
+use kv_types::eventual::{Beacon, Body, Cells, Probe, Span};
+use kv_types::id::{LogIndex, RequestHandle};
+use kv_types::op::Key;
+use kv_types::time::Instant;
 
 /// The silence after which a host counts as away.
 const SILENCE: Duration = Duration::from_millis(1_500);

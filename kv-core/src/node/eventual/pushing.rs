@@ -4,12 +4,13 @@ use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use core::mem;
 
+use kv_types::eventual::{Body, Cells, Refused};
+use kv_types::id::{NodeId, RequestHandle};
+use kv_types::machine::LocalQuery;
+
 use super::Eventual;
 use super::log::Purpose;
 use super::peer::{Batch, Errand, Flight};
-use crate::eventual::{Body, Cells, Refused};
-use crate::id::{NodeId, RequestHandle};
-use crate::machine::LocalQuery;
 use crate::node::shared::Core;
 
 /// The size at which a batch leaves.

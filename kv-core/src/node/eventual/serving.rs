@@ -11,24 +11,24 @@ use alloc::{format, vec};
 use core::time::Duration;
 
 use bytes::Bytes;
+use kv_types::eventual::{
+    Action, Body, Cell, Cells, Effect, Holdings, Origin, Placement, Refused, Reply, Request,
+    Served, Subject, Sum, Ticket,
+};
+use kv_types::id::{KeyspaceId, NodeId, RequestHandle, Timestamp};
+use kv_types::keyspace::{Keyspace, Setting};
+use kv_types::machine::{LocalCommand, LocalQuery};
+use kv_types::op::{KEY_BYTES_MAX, Key};
+use kv_types::time::Instant;
+use kv_types::values::{ErrorKind, KeyOp, Op, ValueError};
+use kv_types::wire::{ClientReply, Refusal, RefusalClass};
 
 use super::Eventual;
 use super::log::Purpose;
 use super::peer::{Errand, Peer};
-use crate::eventual::{
-    Action, Body, Cell, Cells, Effect, Holdings, Origin, Placement, Refused, Reply, Request,
-    Served, Subject, Sum, Ticket,
-};
-use crate::id::{KeyspaceId, NodeId, RequestHandle, Timestamp};
-use crate::keyspace::{Keyspace, Setting};
-use crate::machine::{LocalCommand, LocalQuery};
 use crate::node::shared::Core;
 use crate::node::shared::checks::{check_bounds, check_size};
 use crate::observe::Stage;
-use crate::op::{KEY_BYTES_MAX, Key};
-use crate::time::Instant;
-use crate::values::{ErrorKind, KeyOp, Op, ValueError};
-use crate::wire::{ClientReply, Refusal, RefusalClass};
 
 /// The time after which one more node is asked.
 const WIDEN_AFTER: Duration = Duration::from_millis(300);

@@ -2,10 +2,11 @@
 
 use core::mem;
 
+use kv_types::id::{KeyspaceId, Timestamp};
+use kv_types::machine::{LocalCommand, LocalOutcome};
+
 use super::log::Purpose;
 use super::{Eventual, Upkeep};
-use crate::id::{KeyspaceId, Timestamp};
-use crate::machine::{LocalCommand, LocalOutcome};
 use crate::node::shared::Core;
 
 impl Eventual {

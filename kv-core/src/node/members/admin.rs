@@ -8,21 +8,23 @@
 use alloc::format;
 use alloc::string::ToString as _;
 
+use kv_types::availability::{replicas_given_up, risk_of};
+use kv_types::cluster::{ClusterMap, MEMBERS_MAX};
+use kv_types::id::{Address, Incarnation, NodeId, ShardId};
+use kv_types::level::FormatLevel;
+use kv_types::machine::{Command, MetaCommand};
+use kv_types::plan;
+use kv_types::plan::Change;
+use kv_types::storage::Outcome;
+use kv_types::wire::{
+    Added, AdminReply, AdminRequest, ClientReply, LeadersMessage, PeerMessage, Refusal,
+};
+
 use super::upgrade::Upgrade;
 use super::{handover, zones};
-use crate::availability::{replicas_given_up, risk_of};
-use crate::cluster::{ClusterMap, MEMBERS_MAX};
-use crate::id::{Address, Incarnation, NodeId, ShardId};
-use crate::level::FormatLevel;
-use crate::machine::plan::Change;
-use crate::machine::{Command, MetaCommand, plan};
 use crate::node::shared::Core;
 use crate::node::shared::checks::check_size;
 use crate::node::shared::waiting::{Hold, ReplyTo};
-use crate::storage::Outcome;
-use crate::wire::{
-    Added, AdminReply, AdminRequest, ClientReply, LeadersMessage, PeerMessage, Refusal,
-};
 
 /// The number of replicas of a cluster that began with one node and grows.
 const COPIES: u32 = 3;

@@ -18,16 +18,17 @@
 
 use alloc::vec::Vec;
 
-use crate::cluster::{ClusterMap, ClusterRecord, Identity, Member, MemberState};
+use kv_types::cluster::{ClusterMap, ClusterRecord, Identity, Member, MemberState};
+use kv_types::id::{ClusterId, Incarnation, NodeId};
+use kv_types::level::FormatLevel;
+use kv_types::storage::StorageRequest;
+use kv_types::time::Instant;
+use kv_types::wire::{FormationMessage, LevelMessage, MemberLevel, PeerFrame, PeerMessage};
+
 use crate::gossip::GossipMessage;
-use crate::id::{ClusterId, Incarnation, NodeId};
-use crate::level::FormatLevel;
 use crate::node::shared::Core;
 use crate::node::shared::phase::{Formation, Phase};
 use crate::node::{Event, Output};
-use crate::storage::StorageRequest;
-use crate::time::Instant;
-use crate::wire::{FormationMessage, LevelMessage, MemberLevel, PeerFrame, PeerMessage};
 
 /// The level of a cluster, and the lock for the data directory of a member.
 #[derive(Clone, Copy)]

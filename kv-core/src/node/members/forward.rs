@@ -21,10 +21,11 @@ use alloc::collections::BTreeMap;
 use core::mem;
 use core::time::Duration;
 
-use crate::id::{NodeId, RequestHandle, ShardId};
+use kv_types::id::{NodeId, RequestHandle, ShardId};
+use kv_types::time::Instant;
+use kv_types::wire::{ClientReply, ForwardMessage, NodeRequest, PeerMessage, Refusal};
+
 use crate::node::shared::Core;
-use crate::time::Instant;
-use crate::wire::{ClientReply, ForwardMessage, NodeRequest, PeerMessage, Refusal};
 
 /// Limit on the requests that a node has sent on and that are not answered: as many as one client
 /// may have under way.

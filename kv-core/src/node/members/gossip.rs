@@ -20,16 +20,17 @@ use alloc::string::ToString as _;
 use alloc::vec::Vec;
 use core::time::Duration;
 
+use kv_types::id::{Address, Generation, LogIndex, NodeId};
+use kv_types::time::Instant;
+use kv_types::wire::{MapMessage, PeerMessage, VERSION_NEWEST};
+
 use super::runs;
 use crate::gossip;
 use crate::gossip::detector::PHI_MAX;
 use crate::gossip::{Gossip, GossipMessage, Introduction, Load, Release, ShardLead};
-use crate::id::{Address, Generation, LogIndex, NodeId};
 use crate::node::shared::Core;
 use crate::node::shared::gossip::Gossiping;
 use crate::node::{Event, Output, PeerStatus};
-use crate::time::Instant;
-use crate::wire::{MapMessage, PeerMessage, VERSION_NEWEST};
 
 /// The time to wait for a newer map before another member is asked for it.
 const MAP_PATIENCE: Duration = Duration::from_millis(500);

@@ -23,15 +23,16 @@
 use alloc::vec::Vec;
 use core::time::Duration;
 
+use kv_types::id::{NodeId, ShardId};
+use kv_types::time::Instant;
+use kv_types::wire::{PeerMessage, RaftMessage};
+
 use super::spreading::Spreading;
-use crate::id::{NodeId, ShardId};
 use crate::node::shared::Core;
 use crate::node::shared::leadership::Given;
 use crate::node::shared::link::Link;
 use crate::node::shared::replica::Replica;
 use crate::raft::Role;
-use crate::time::Instant;
-use crate::wire::{PeerMessage, RaftMessage};
 
 /// The time for which a leadership stays where an operator has put it.
 const CHOICE_PAUSE: Duration = Duration::from_secs(300);

@@ -29,26 +29,27 @@
 //! The news is durable, so the next process knows it without asking.
 //!
 //! If no member hears a node, because the node or all others have moved, its driver asks as a
-//! client does ([`Input::Found`](crate::node::Input::Found)).
+//! client does ([`Arrival::Found`](crate::node::Arrival::Found)).
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 
+use kv_types::cluster::ClusterMap;
+use kv_types::id::{AppendId, LogId, LogIndex, NodeId, ShardId, Term};
+use kv_types::machine::{Command, MetaCommand};
+use kv_types::ring;
+use kv_types::storage::{HardState, RecoveredGroup, StorageRequest};
+use kv_types::time::Instant;
+use kv_types::wire::{ClientReply, MapMessage, MapView, PeerMessage, Refusal};
+
 use super::gossip;
 use super::upgrade::Upgrade;
-use crate::cluster::ClusterMap;
-use crate::id::{AppendId, LogId, LogIndex, NodeId, ShardId, Term};
-use crate::machine::{Command, MetaCommand};
 use crate::node::shared::Core;
 use crate::node::shared::link::Link;
 use crate::node::shared::phase::Phase;
 use crate::node::shared::replica::Removing;
 use crate::node::{Event, Output};
 use crate::raft::Role;
-use crate::ring;
-use crate::storage::{HardState, RecoveredGroup, StorageRequest};
-use crate::time::Instant;
-use crate::wire::{ClientReply, MapMessage, MapView, PeerMessage, Refusal};
 
 /// The interval at which the meta leader sends the version of its map, in heartbeats.
 const TELL_MAP_HEARTBEATS: u32 = 10;

@@ -3,7 +3,7 @@
 //! A move takes several steps, each an entry of the shard's log. First the new nodes become
 //! learners. When they have caught up, one joint change makes them voters, and the group leaves the
 //! joint configuration by itself. Before each step the map must have the configuration from which
-//! the step starts (see [`cluster`](crate::cluster)). So the leader reports every committed
+//! the step starts (see [`cluster`](kv_types::cluster)). So the leader reports every committed
 //! configuration to the meta leader until the map has it.
 //!
 //! All of this is in the logs, so the next leader goes on from there.
@@ -12,17 +12,18 @@ use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 use core::time::Duration;
 
+use kv_types::cluster::ShardEntry;
+use kv_types::id::{Epoch, NodeId, ShardId, Term};
+use kv_types::machine::{Command, MetaCommand};
+use kv_types::time::Instant;
+use kv_types::wire::{MapMessage, PeerMessage};
+
 use super::slowness::Slowness;
 use super::slowness::watchdog::Watchdog;
 use super::spreading::Spreading;
-use crate::cluster::ShardEntry;
-use crate::id::{Epoch, NodeId, ShardId, Term};
-use crate::machine::{Command, MetaCommand};
 use crate::node::shared::Core;
 use crate::raft::Configuration;
 use crate::tables::SortedMap;
-use crate::time::Instant;
-use crate::wire::{MapMessage, PeerMessage};
 
 /// The interval at which a configuration is reported until the map has it.
 const REPORT_INTERVAL: Duration = Duration::from_millis(300);

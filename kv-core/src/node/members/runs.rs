@@ -1,18 +1,19 @@
-//! The node as the subject and as a witness of [runs](crate::runs).
+//! The node as the subject and as a witness of [runs](kv_types::runs).
 
 use alloc::collections::BTreeSet;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::time::Duration;
 
-use crate::id::{Address, NodeId};
+use kv_types::id::{Address, NodeId};
+use kv_types::runs::{Introduction, Mark, RunMessage, Runs, Verdict};
+use kv_types::time::Instant;
+use kv_types::wire::{PeerFrame, PeerMessage};
+
 use crate::node::shared::Core;
 use crate::node::shared::phase::Phase;
 use crate::node::{Event, Output};
-use crate::runs::{Introduction, Mark, RunMessage, Runs, Verdict};
 use crate::tables::SortedMap;
-use crate::time::Instant;
-use crate::wire::{PeerFrame, PeerMessage};
 
 /// The interval at which a node that starts asks for verdicts.
 const ASK_PAUSE: Duration = Duration::from_millis(50);

@@ -14,12 +14,13 @@
 use core::mem;
 use core::time::Duration;
 
+use kv_types::id::NodeId;
+use kv_types::time::Instant;
+use kv_types::wire::{LeadersMessage, Load, PeerMessage};
+
 use super::handover;
-use crate::id::NodeId;
 use crate::node::shared::Core;
 use crate::tables::SortedMap;
-use crate::time::Instant;
-use crate::wire::{LeadersMessage, Load, PeerMessage};
 
 /// The load from which a thread is the limit, and the number of seconds in a row that show it.
 const LIMIT_PERCENT: u8 = 80;

@@ -1,4 +1,4 @@
-//! Finalizing an upgrade: raising the [level](crate::level) of the cluster.
+//! Finalizing an upgrade: raising the [level](kv_types::level) of the cluster.
 //!
 //! The leader of the meta group does it when an operator asks, in two steps:
 //!
@@ -25,19 +25,20 @@ use alloc::string::ToString as _;
 use alloc::vec::Vec;
 use core::time::Duration;
 
-use crate::cluster::ClusterMap;
-use crate::id::{Address, LogIndex, NodeId, ShardId};
-use crate::level::FormatLevel;
-use crate::machine::{Command, MetaCommand};
+use kv_types::cluster::ClusterMap;
+use kv_types::id::{Address, LogIndex, NodeId, ShardId};
+use kv_types::level::FormatLevel;
+use kv_types::machine::{Command, MetaCommand};
+use kv_types::storage::StorageRequest;
+use kv_types::time::Instant;
+use kv_types::wire::{
+    AdminReply, ClientReply, LevelMessage, Levels, MemberLevel, PeerMessage, Refusal,
+};
+
 use crate::node::shared::Core;
 use crate::node::shared::waiting::Hold;
 use crate::node::{Event, Output};
-use crate::storage::StorageRequest;
 use crate::tables::SortedMap;
-use crate::time::Instant;
-use crate::wire::{
-    AdminReply, ClientReply, LevelMessage, Levels, MemberLevel, PeerMessage, Refusal,
-};
 
 /// The interval at which the members are told the levels.
 const TELL_PAUSE: Duration = Duration::from_secs(1);

@@ -1,4 +1,4 @@
-//! How [zones](crate::zones) get into the meta group's log, and from there to all nodes.
+//! How [zones](kv_types::zones) get into the meta group's log, and from there to all nodes.
 //!
 //! The meta leader announces its map once a second. A node that was started with a zone responds with it, so the
 //! setting reaches the log after any loss, leader change or upgrade. A cluster without zones sends nothing.
@@ -10,12 +10,13 @@ use alloc::string::String;
 use alloc::sync::Arc;
 use core::time::Duration;
 
-use crate::id::{NodeId, ShardId};
-use crate::machine::{Command, MetaCommand};
+use kv_types::id::{NodeId, ShardId};
+use kv_types::machine::{Command, MetaCommand};
+use kv_types::wire::{PeerMessage, Refusal};
+use kv_types::zones::{ZoneChange, Zones, check_name};
+
 use crate::node::shared::Core;
 use crate::node::shared::waiting::Hold;
-use crate::wire::{PeerMessage, Refusal};
-use crate::zones::{ZoneChange, Zones, check_name};
 
 /// For how long a node counts as started with a zone after it has last said so.
 const REPORT_LIFETIME: Duration = Duration::from_secs(3);
@@ -51,7 +52,7 @@ pub(crate) fn on_report(core: &mut Core, node: NodeId, zone: String) {
     }
     if core.zones().of(node) != Some(&zone) && check_name(&zone).is_ok() {
         let command = Command::Meta(MetaCommand::Zones(ZoneChange::Assign(node, zone)));
-        // If this fails, as it does before level 3, the next report tries again.
+        // If this fails, the next report tries again.
         let _ = core.propose_holding(ShardId::META, None, &command, Hold::Nothing);
     }
 }

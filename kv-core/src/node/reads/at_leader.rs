@@ -5,7 +5,7 @@
 //! Every read waits for a confirmation of the leadership that began after the read came, and until
 //! the store has applied the entries that the read must see. If a prepared transaction writes
 //! anything that is read, the read waits for its decision and then begins again. Only a transaction
-//! can [defer](crate::wire::TxnStep::defers_confirmation) the confirmation, and does so for every fetch.
+//! can [defer](kv_types::wire::TxnStep::defers_confirmation) the confirmation, and does so for every fetch.
 //!
 //! # Reads of the newest versions
 //!
@@ -45,21 +45,23 @@
 //! cannot commit after that expiry, so it is aborted instead of getting an answer from a later time,
 //! which could contradict its earlier reads.
 
+use kv_types::id::{RequestHandle, Round, ShardId, Timestamp};
+use kv_types::machine::Query;
+use kv_types::op::Page;
+use kv_types::read::Answer;
+use kv_types::rng::Rng;
+use kv_types::storage::{Read, StorageRequest};
+use kv_types::txn::AbortReason;
+use kv_types::values::{Op, SetOp};
+use kv_types::wire::{ClientReply, TxnReply};
+
 use super::batched::BatchedReads;
-use crate::id::{RequestHandle, Round, ShardId, Timestamp};
-use crate::machine::{Answer, Query};
 use crate::node::Output;
 use crate::node::shared::Core;
 use crate::node::shared::replies::aborted;
 use crate::node::shared::waiting::{Confirmation, LeaderQuery, WaitingRead};
 use crate::observe::Stage;
-use crate::op::Page;
-use crate::rng::Rng;
-use crate::storage::{Read, StorageRequest};
 use crate::tables::SerialMap;
-use crate::txn::AbortReason;
-use crate::values::{Op, SetOp};
-use crate::wire::{ClientReply, TxnReply};
 
 /// The reads at leaders that the store is working on.
 #[derive(Debug, Default)]

@@ -41,21 +41,22 @@ use alloc::vec::Vec;
 use core::mem;
 use core::time::Duration;
 
+use kv_types::id::{LogIndex, NodeId, RequestHandle, ShardId, Timestamp};
+use kv_types::machine::Query;
+use kv_types::op::{Key, KeyRange};
+use kv_types::read::Inspection;
+use kv_types::storage::{Read, StorageRequest};
+use kv_types::time::Instant;
+use kv_types::wire::{
+    ClientReply, Elsewhere, PeerMessage, ReadLevel, Refusal, SafeTime, SafeTimeMessage,
+};
+
 use super::safe_time;
-use crate::id::{LogIndex, NodeId, RequestHandle, ShardId, Timestamp};
-use crate::machine::Query;
 use crate::node::Output;
 use crate::node::shared::Core;
 use crate::node::shared::waiting::Question;
 use crate::observe::Stage;
-use crate::op::{Key, KeyRange};
-use crate::read::Inspection;
-use crate::storage::{Read, StorageRequest};
 use crate::tables::SortedMap;
-use crate::time::Instant;
-use crate::wire::{
-    ClientReply, Elsewhere, PeerMessage, ReadLevel, Refusal, SafeTime, SafeTimeMessage,
-};
 
 /// Limit on the reads that wait on one node.
 const READS_WAITING_MAX: usize = 65_536;

@@ -8,19 +8,20 @@
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 
-use crate::id::{LogIndex, RequestHandle, ShardId};
-use crate::index::Select;
-use crate::machine::{Answer, Query};
+use kv_types::id::{LogIndex, RequestHandle, ShardId};
+use kv_types::index::Select;
+use kv_types::machine::Query;
+use kv_types::op::{Key, Page};
+use kv_types::read::{Answer, Lookup, Lookups, ReadTime};
+use kv_types::storage::{Read, StorageRequest};
+use kv_types::wire::ClientReply;
+
 use crate::node::Output;
 use crate::node::shared::Core;
 use crate::node::shared::batches::{BatchQuery, Readiness, Subject, WaitingBatch};
 use crate::node::shared::waiting::LeaderQuery;
 use crate::observe::Stage;
-use crate::op::{Key, Page};
-use crate::read::{Lookup, Lookups, ReadTime};
-use crate::storage::{Read, StorageRequest};
 use crate::tables::SerialMap;
-use crate::wire::ClientReply;
 
 /// The batches that the store is working on.
 #[derive(Debug, Default)]

@@ -34,12 +34,13 @@
 use alloc::vec::Vec;
 use core::mem;
 
+use kv_types::id::{LogIndex, NodeId, Round, ShardId, Timestamp};
+use kv_types::wire::{Elsewhere, PeerMessage, SafeTime, SafeTimeMessage};
+
 use super::at_replica::ReplicaReads;
-use crate::id::{LogIndex, NodeId, Round, ShardId, Timestamp};
 use crate::node::shared::Core;
 use crate::node::shared::replica::Replica;
 use crate::node::shared::waiting::{Question, WaitingQuestion};
-use crate::wire::{Elsewhere, PeerMessage, SafeTime, SafeTimeMessage};
 
 /// Takes a question of another node, or an answer.
 pub(crate) fn on_message(

@@ -22,14 +22,15 @@
 //!
 //! A node without a cluster cannot be repaired, and stays as it is.
 //!
-//! [`Confirmation::suspect`]: crate::wire::Confirmation::suspect
+//! [`Confirmation::suspect`]: kv_types::wire::Confirmation::suspect
 
-use crate::cluster::Identity;
+use kv_types::cluster::Identity;
+use kv_types::storage::StorageRequest;
+
 use crate::node::shared::Core;
 use crate::node::shared::phase::Phase;
 use crate::node::shared::replica::Replica;
 use crate::node::{Event, Output};
-use crate::storage::StorageRequest;
 
 /// Ends the repair once all replicas that the map gives to this node are whole.
 pub(crate) fn end_repair(core: &mut Core) {

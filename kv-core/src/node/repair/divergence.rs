@@ -3,7 +3,7 @@
 //! Equal logs make equal states, unless there is a defect or faulty memory. Each replica keeps a
 //! rolling hash of everything that it has applied, and its store reports the hash every
 //! [`CHECKPOINT_ENTRIES`] entries. A follower adds the hash to its next confirmation
-//! ([`Confirmation::states`](crate::wire::Confirmation::states)), which needs no message or timer
+//! ([`Confirmation::states`](kv_types::wire::Confirmation::states)), which needs no message or timer
 //! of its own. The leader compares hashes of the same index. The *majority* of the voters decides;
 //! the leader has no special say.
 //!
@@ -22,7 +22,7 @@
 //! # Quarantine
 //!
 //! A quarantine begins with a write to the log that names the next life of the replica
-//! ([`crate::storage::HardState::quarantined`]). Once this is durable, the applied state is given
+//! ([`kv_types::storage::HardState::quarantined`]). Once this is durable, the applied state is given
 //! up, and then the log, as for a removed replica. A replica that is restarted during its
 //! quarantine begins yet another life, because it cannot tell which of its data are from before.
 //!
@@ -32,13 +32,14 @@
 
 use alloc::vec::Vec;
 
-use crate::id::{LogIndex, NodeId, ShardId, Term};
-use crate::machine::CHECKPOINT_ENTRIES;
+use kv_types::id::{LogIndex, NodeId, ShardId, Term};
+use kv_types::machine::CHECKPOINT_ENTRIES;
+use kv_types::storage::StateHash;
+use kv_types::wire::PeerMessage;
+
 use crate::node::shared::Core;
 use crate::node::shared::states::Verdict;
 use crate::node::{Event, Output};
-use crate::storage::StateHash;
-use crate::wire::PeerMessage;
 
 /// The store has passed checkpoints of a shard: reports them to the leader, or compares them as leader. Returns the
 /// checkpoint at which this replica is in the minority, if there is one.

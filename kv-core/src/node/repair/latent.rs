@@ -1,7 +1,7 @@
 //! Damage in data that no request has needed yet.
 //!
 //! The store reads all its data from time to time, and so finds damage early
-//! ([`StorageReply::Decayed`](crate::storage::StorageReply::Decayed)). Until a request needs the
+//! ([`StorageReply::Decayed`](kv_types::storage::StorageReply::Decayed)). Until a request needs the
 //! lost data, the node can serve the rest and keep its promises. But its repair begins by giving up
 //! all its data ([`damage`](super::damage)). If two nodes of three did that at the same time, their
 //! shards would be lost, even if each had lost only a little. So the node waits until the others
@@ -26,14 +26,15 @@
 
 use core::time::Duration;
 
+use kv_types::id::{LogIndex, NodeId, ShardId};
+use kv_types::storage::StorageDamage;
+use kv_types::time::Instant;
+
 use crate::gossip::MemberState;
-use crate::id::{LogIndex, NodeId, ShardId};
 use crate::node::shared::Core;
 use crate::node::shared::phase::Phase;
 use crate::node::shared::replica::Replica;
-use crate::storage::StorageDamage;
 use crate::tables::SortedMap;
-use crate::time::Instant;
 
 /// The interval between two checks of the other nodes.
 const LOOK_INTERVAL: Duration = Duration::from_secs(1);

@@ -3,16 +3,17 @@
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 
+use kv_types::id::{LogIndex, RequestHandle, Round, ShardId, Term, Timestamp};
+use kv_types::index::Select;
+use kv_types::op::Key;
+use kv_types::read::{BATCH_KEYS_MAX, ReadTime};
+use kv_types::ring;
+use kv_types::time::Instant;
+use kv_types::wire::{ClientReply, Refusal};
+
 use super::Core;
 use super::stamps::Reader;
-use crate::id::{LogIndex, RequestHandle, Round, ShardId, Term, Timestamp};
-use crate::index::Select;
 use crate::observe::Stage;
-use crate::op::Key;
-use crate::read::{BATCH_KEYS_MAX, ReadTime};
-use crate::ring;
-use crate::time::Instant;
-use crate::wire::{ClientReply, Refusal};
 
 /// Limit on the batches that wait on a node.
 const WAITING_MAX: usize = 1_024;

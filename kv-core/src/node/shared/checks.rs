@@ -6,17 +6,18 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use core::time::Duration;
 
+use kv_types::id::{Epoch, KeyspaceId, NodeId, RequestHandle, SessionId, ShardId};
+use kv_types::keyspace::{Keyspace, Setting, Usage};
+use kv_types::level::FormatLevel;
+use kv_types::machine::{FEED_BYTES_MAX, Summary};
+use kv_types::op::{KEY_BYTES_MAX, Key, KeyRange, VALUE_BYTES_MAX, WriteOp};
+use kv_types::ring;
+use kv_types::txn::{Part, TxnWrite};
+use kv_types::values::ErrorKind;
+use kv_types::wire::{ClientReply, ClientRequest, Context, Priority, Refusal};
+
 use super::Core;
 use super::replica::Replica;
-use crate::id::{Epoch, KeyspaceId, NodeId, RequestHandle, SessionId, ShardId};
-use crate::keyspace::{Keyspace, Setting, Usage};
-use crate::level::FormatLevel;
-use crate::machine::{FEED_BYTES_MAX, Summary};
-use crate::op::{KEY_BYTES_MAX, Key, KeyRange, VALUE_BYTES_MAX, WriteOp};
-use crate::ring;
-use crate::txn::{Part, TxnWrite};
-use crate::values::ErrorKind;
-use crate::wire::{ClientReply, ClientRequest, Context, Priority, Refusal};
 
 /// The largest write to a keyspace of the system that a full disk takes.
 const NOTE_BYTES_MAX: usize = 512;
@@ -43,7 +44,7 @@ impl Core {
     }
 
     /// Refuses a request that has `waited` beyond its deadline, or is too unimportant for a busy node.
-    pub(crate) fn check_context(&self, context: &Context, waited: Duration) -> Result<(), Refusal> {
+    fn check_context(&self, context: &Context, waited: Duration) -> Result<(), Refusal> {
         if context.time_left.is_some_and(|left| left < waited) && !planted!(LateRequestRun) {
             return Err(Refusal::for_now(
                 Refusal::TOO_LATE,
@@ -102,7 +103,7 @@ impl Core {
             | WriteOp::Delete { .. }
             | WriteOp::Cas { .. }
             | WriteOp::Revise { .. } => check_size("value", op.value_size(), VALUE_BYTES_MAX),
-            WriteOp::Etcd { key, .. } if key.bytes != crate::etcd::TAG => {
+            WriteOp::Etcd { key, .. } if key.bytes != kv_types::etcd::TAG => {
                 Err(Refusal::InvalidStep { reason: "an etcd request must name the key {e}".into() })
             }
             WriteOp::Etcd { .. } => check_size("request", op.value_size(), VALUE_BYTES_MAX),

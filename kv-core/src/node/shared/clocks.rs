@@ -15,16 +15,17 @@
 use alloc::vec::Vec;
 use core::time::Duration;
 
+use kv_types::cluster_time::LAG_MS_MIN;
+use kv_types::id::{NodeId, ShardId, Timestamp};
+use kv_types::time::Instant;
+use kv_types::values::Moment;
+use kv_types::wire::{PeerFrame, PeerMessage};
+
 use super::Core;
 use super::phase::Phase;
-use crate::cluster_time::LAG_MS_MIN;
-use crate::id::{NodeId, ShardId, Timestamp};
 use crate::node::{Event, Output};
 use crate::oracle::Clocks;
 use crate::tables::SortedMap;
-use crate::time::Instant;
-use crate::values::Moment;
-use crate::wire::{PeerFrame, PeerMessage};
 
 /// The least time between two words to one member.
 const TELL_PAUSE: Duration = Duration::from_millis(500);

@@ -7,11 +7,12 @@
 use alloc::collections::VecDeque;
 use core::time::Duration;
 
-use crate::id::{LogIndex, ShardId};
+use kv_types::id::{LogIndex, ShardId};
+use kv_types::storage::Entry;
+use kv_types::time::Instant;
+
 use crate::raft::Group;
-use crate::storage::Entry;
 use crate::tables::ShardSet;
-use crate::time::Instant;
 
 /// The time for which entries are deferred.
 const DEFERRAL: Duration = Duration::from_millis(400);

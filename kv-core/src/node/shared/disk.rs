@@ -8,8 +8,8 @@
 use alloc::collections::BTreeMap;
 use core::time::Duration;
 
-use crate::id::AppendId;
-use crate::time::Instant;
+use kv_types::id::AppendId;
+use kv_types::time::Instant;
 
 /// The longest acceptable write to the log, whatever the other disks need.
 const WRITE_MAX: Duration = Duration::from_millis(500);

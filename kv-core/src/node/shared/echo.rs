@@ -2,8 +2,8 @@
 
 use core::time::Duration;
 
-use crate::id::Round;
-use crate::time::Instant;
+use kv_types::id::Round;
+use kv_types::time::Instant;
 
 /// The weight of the past in the smoothed round trip, as in TCP (RFC 6298).
 const WEIGHT: u64 = 8;

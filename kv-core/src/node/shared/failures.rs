@@ -3,7 +3,7 @@
 
 use core::time::Duration;
 
-use crate::time::Instant;
+use kv_types::time::Instant;
 
 /// The most doublings of the pause.
 const COUNT_MAX: u32 = 5;

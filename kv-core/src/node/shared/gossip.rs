@@ -1,7 +1,8 @@
 //! The state of a member's [gossip](crate::node::members::gossip).
 
+use kv_types::time::Instant;
+
 use crate::gossip::Gossip;
-use crate::time::Instant;
 
 /// The gossip of a member, and the use that the node makes of it.
 #[derive(Debug)]

@@ -3,9 +3,9 @@
 use alloc::vec::Vec;
 use core::time::Duration;
 
-use crate::id::RequestHandle;
-use crate::meeting::Reply;
-use crate::time::Instant;
+use kv_types::id::RequestHandle;
+use kv_types::meeting::Reply;
+use kv_types::time::Instant;
 
 /// The least time for which a request without an answer is held. With a tick it is below the time of an
 /// attempt.

@@ -16,14 +16,15 @@ use alloc::sync::Arc;
 use core::cmp::Reverse;
 use core::time::Duration;
 
+use kv_types::availability::REACHABLE_WITHIN;
+use kv_types::id::{NodeId, Round, ShardId};
+use kv_types::zones::Zones;
+
 use super::Core;
 use super::link::Link;
 use super::replica::Replica;
-use crate::availability::REACHABLE_WITHIN;
-use crate::id::{NodeId, Round, ShardId};
 use crate::raft::Role;
 use crate::tables::SortedMap;
-use crate::zones::Zones;
 
 /// The silence after which a node is not expected to store anything soon: three times the usual
 /// pause between two messages of members.

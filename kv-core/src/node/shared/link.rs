@@ -22,13 +22,14 @@ use alloc::vec::Vec;
 use core::mem;
 use core::time::Duration;
 
+use kv_types::id::{Address, Incarnation, Round, ShardId, Term};
+use kv_types::storage::StateHash;
+use kv_types::time::Instant;
+use kv_types::wire::{Lead, PeerMessage};
+
 use super::echo::Echo;
 use super::failures::Failures;
-use crate::id::{Address, Incarnation, Round, ShardId, Term};
-use crate::storage::StateHash;
 use crate::tables::{ShardSet, ShardTerms, SortedMap};
-use crate::time::Instant;
-use crate::wire::{Lead, PeerMessage};
 
 /// The knowledge of this node about one peer.
 #[derive(Debug)]
@@ -366,8 +367,8 @@ impl Link {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::id::Term;
     use alloc::vec;
+    use kv_types::id::Term;
 
     const NOW: Instant = Instant::from_nanos(1_000);
 

@@ -19,16 +19,17 @@ use alloc::vec::Vec;
 use core::mem;
 use core::ops::Bound;
 
+use kv_types::etcd;
+use kv_types::id::{KeyspaceId, RequestId, ShardId, Timestamp};
+use kv_types::machine::Transactions;
+use kv_types::op::{Key, KeyRange};
+use kv_types::storage::Outcome;
+use kv_types::time::Instant;
+use kv_types::txn::{Age, Grant, Part, Prepared, TxnId};
+
 use super::waiting::{AwaitingTimestamp, Hold, LeaderQuery, ReplyTo, WaitingStep};
-use crate::etcd;
-use crate::id::{KeyspaceId, RequestId, ShardId, Timestamp};
 use crate::locks::{Acquire, LockMode, LockTable, Target};
-use crate::machine::Transactions;
 use crate::observe::Obstacle;
-use crate::op::{Key, KeyRange};
-use crate::storage::Outcome;
-use crate::time::Instant;
-use crate::txn::{Age, Grant, Part, Prepared, TxnId};
 
 /// The number of ended transactions that a leader remembers: about as many as end while a late copy
 /// of a request can still arrive.

@@ -46,17 +46,18 @@ use alloc::collections::BTreeSet;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
+use kv_types::cluster::{ClusterMap, Identity};
+use kv_types::id::{AppendId, NodeId, RequestHandle, ShardId};
+use kv_types::index::Schema;
+use kv_types::level::FormatLevel;
+use kv_types::rng::Rng;
+use kv_types::storage::{HardState, LogCounters};
+use kv_types::time::Instant;
+use kv_types::wire::PeerFrame;
+
 use super::{IgnoreReason, NodeConfig, Start};
-use crate::cluster::{ClusterMap, Identity};
-use crate::id::{AppendId, NodeId, RequestHandle, ShardId};
-use crate::index::Schema;
-use crate::level::FormatLevel;
 use crate::observe::{Host, Recorder};
-use crate::rng::Rng;
-use crate::storage::{HardState, LogCounters};
 use crate::tables::{ShardSet, SortedMap};
-use crate::time::Instant;
-use crate::wire::PeerFrame;
 use batches::WaitingBatch;
 use clocks::OtherClocks;
 use disk::Disk;
@@ -103,7 +104,7 @@ pub(super) struct Core {
     /// The node that last claimed to lead the meta group.
     pub(super) meta_leader: Option<NodeId>,
     /// The newest zones that a meta leader has sent.
-    pub(super) zones: Arc<crate::zones::Zones>,
+    pub(super) zones: Arc<kv_types::zones::Zones>,
     /// The zone that this node was started with.
     pub(super) own_zone: Option<alloc::string::String>,
     pub(super) links: SortedMap<NodeId, Link>,

@@ -5,12 +5,13 @@
 
 use core::time::Duration;
 
+use kv_types::id::{NodeId, ShardId};
+use kv_types::time::Instant;
+
 use super::link::Link;
 use super::replica::Replicas;
-use crate::id::{NodeId, ShardId};
 use crate::raft::Group;
 use crate::tables::{ShardSet, SortedMap};
-use crate::time::Instant;
 
 /// The number of shards with notices that need no turns.
 const NOTICES_PER_HEARTBEAT: usize = 32;

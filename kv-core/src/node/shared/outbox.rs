@@ -4,11 +4,12 @@ use alloc::collections::{BTreeMap, VecDeque};
 use alloc::vec::Vec;
 use core::mem;
 
-use crate::eventual::Cells;
+use kv_types::eventual::Cells;
+use kv_types::id::{AppendId, ClusterId, Incarnation, NodeId};
+use kv_types::wire::{MapMessage, PeerFrame, PeerMessage, RaftMessage, SnapshotMessage};
+
 use crate::gossip::MESSAGE_BYTES_MAX;
-use crate::id::{AppendId, ClusterId, Incarnation, NodeId};
 use crate::node::Output;
-use crate::wire::{MapMessage, PeerFrame, PeerMessage, RaftMessage, SnapshotMessage};
 
 /// Limit on the entries in one frame, unless a single message is larger. It is so small that a
 /// heartbeat behind the frame is not late.
@@ -129,7 +130,7 @@ fn size(message: &PeerMessage) -> usize {
         }
         PeerMessage::Snapshot(SnapshotMessage::Chunk { chunk, .. }) => 64 + chunk.bytes.len(),
         PeerMessage::Map(MapMessage::Map(map)) => 64 * (2 + map.members.len() + map.shards.len()),
-        PeerMessage::Access(message) => crate::codec::encoded_bytes(message),
+        PeerMessage::Access(message) => kv_types::codec::encoded_bytes(message),
         PeerMessage::Map(_)
         | PeerMessage::Snapshot(_)
         | PeerMessage::Forward(_)

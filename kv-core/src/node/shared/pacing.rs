@@ -4,12 +4,13 @@ use alloc::collections::VecDeque;
 use core::mem;
 use core::time::Duration;
 
-use crate::id::ShardId;
+use kv_types::id::ShardId;
+use kv_types::storage::Entry;
+use kv_types::time::Instant;
+use kv_types::wire::Refusal;
+
 use crate::raft::Group;
-use crate::storage::Entry;
 use crate::tables::ShardSet;
-use crate::time::Instant;
-use crate::wire::Refusal;
 
 /// The turns of the followers that commits do not need. All shards of a node share them, and the first
 /// entry after a quiet time has one at once.

@@ -1,11 +1,12 @@
 //! The phases in the life of a node.
 
-use crate::cluster::ClusterRecord;
-use crate::id::{Incarnation, NodeId};
-use crate::level::FormatLevel;
-use crate::storage::StorageDamage;
+use kv_types::cluster::ClusterRecord;
+use kv_types::id::{Incarnation, NodeId};
+use kv_types::level::FormatLevel;
+use kv_types::storage::StorageDamage;
+use kv_types::time::Instant;
+
 use crate::tables::SortedMap;
-use crate::time::Instant;
 
 /// A node that belongs to no cluster yet.
 ///

@@ -1,15 +1,16 @@
 //! The places of things: replicas on this node, and the addresses and leaderships of the other members.
 
+use kv_types::cluster::ClusterMap;
+use kv_types::id::{Address, LogIndex, NodeId, ShardId};
+use kv_types::level::FormatLevel;
+use kv_types::ring;
+use kv_types::rng::Rng;
+use kv_types::storage::{HardState, RecoveredGroup, StorageRequest};
+
 use super::Core;
 use super::replica::Replica;
-use crate::cluster::ClusterMap;
-use crate::id::{Address, LogIndex, NodeId, ShardId};
-use crate::level::FormatLevel;
 use crate::node::Output;
 use crate::raft::{Configuration, Group, GroupConfig};
-use crate::ring;
-use crate::rng::Rng;
-use crate::storage::{HardState, RecoveredGroup, StorageRequest};
 
 impl Core {
     /// The members of `shard` as long as its log has not named others.

@@ -1,11 +1,12 @@
-//! Steps of planted bugs ([`mutants`](crate::mutants)); no product runs any of this.
+//! Steps of planted bugs ([`mutants`](kv_types::mutants)); no product runs any of this.
+
+use kv_types::id::{NodeId, RequestHandle, ShardId, Timestamp};
+use kv_types::machine::Query;
+use kv_types::wire::{ClientReply, Refusal, TxnReply};
 
 use super::Core;
 use super::waiting::{Hold, LeaderQuery, ReplyTo};
 use crate::gossip::MemberState;
-use crate::id::{NodeId, RequestHandle, ShardId, Timestamp};
-use crate::machine::Query;
-use crate::wire::{ClientReply, Refusal, TxnReply};
 
 impl Core {
     /// Reads the newest versions at the time of this node's wall clock.

@@ -3,21 +3,22 @@
 
 use alloc::vec::Vec;
 
+use kv_types::id::{AppendId, KeyspaceId, NodeId, RequestHandle, RequestId, ShardId, Timestamp};
+use kv_types::machine::{Command, MetaCommand};
+use kv_types::op::Key;
+use kv_types::storage::{Append, GroupWrite, HardState, StorageRequest};
+use kv_types::txn::{AbortReason, Decision, TxnId, TxnWrite};
+use kv_types::values::{KeyOp, Op};
+use kv_types::wire::{ClientReply, Refusal, TxnReply};
+
 use super::Core;
 use super::held::Answers;
 use super::replies::aborted;
 use super::waiting::{AwaitingTimestamp, Hold, PendingWrite, ReplyTo, Step, WaitingStep};
 use super::watermark::{WATERMARK_STEPS, millis};
-use crate::id::{AppendId, KeyspaceId, NodeId, RequestHandle, RequestId, ShardId, Timestamp};
-use crate::machine::{Command, MetaCommand};
 use crate::node::Output;
 use crate::observe::Stage;
-use crate::op::Key;
 use crate::raft::ProposeError;
-use crate::storage::{Append, GroupWrite, HardState, StorageRequest};
-use crate::txn::{AbortReason, Decision, TxnId, TxnWrite};
-use crate::values::{KeyOp, Op};
-use crate::wire::{ClientReply, Refusal, TxnReply};
 
 impl Core {
     /// Registers work that holds its locks. The end of the step requests its timestamp

@@ -3,14 +3,15 @@
 
 use core::ops::Bound;
 
+use kv_types::id::{LogIndex, RequestHandle, Round, ShardId, Timestamp};
+use kv_types::machine::Query;
+use kv_types::wire::{ClientReply, Refusal};
+
 use super::Core;
 use super::replica::Replica;
 use super::stamps::Reader;
 use super::waiting::{Confirmation, LeaderQuery, Question, Timing, WaitingRead};
-use crate::id::{LogIndex, RequestHandle, Round, ShardId, Timestamp};
-use crate::machine::Query;
 use crate::observe::Stage;
-use crate::wire::{ClientReply, Refusal};
 
 /// Limit on the reads that wait on one shard.
 const READS_WAITING_MAX: usize = 65_536;

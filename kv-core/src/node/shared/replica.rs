@@ -4,6 +4,12 @@ use alloc::collections::{BTreeMap, VecDeque};
 use alloc::vec::Vec;
 use core::mem;
 
+use kv_types::id::{AppendId, Epoch, LogIndex, NodeId, Round, Term, Timestamp};
+use kv_types::level::FormatLevel;
+use kv_types::machine::{Summary, Transactions};
+use kv_types::storage::HardState;
+use kv_types::time::Instant;
+
 use super::deferral::Deferral;
 use super::locking::Locking;
 use super::states::States;
@@ -11,13 +17,8 @@ use super::waiting::{
     AwaitingTimestamp, LeaderQuery, PendingWrite, ReplyTo, WaitingQuestion, WaitingRead,
 };
 use super::watermark::Ages;
-use crate::id::{AppendId, Epoch, LogIndex, NodeId, Round, Term, Timestamp};
-use crate::level::FormatLevel;
-use crate::machine::{Summary, Transactions};
 use crate::raft::{Group, Role};
-use crate::storage::HardState;
 use crate::tables::ShardMap;
-use crate::time::Instant;
 
 /// The number of reads for which an empty queue keeps room.
 const READS_KEPT_MAX: usize = 8;

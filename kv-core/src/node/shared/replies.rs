@@ -2,14 +2,15 @@
 
 use alloc::boxed::Box;
 
+use kv_types::id::ShardId;
+use kv_types::storage::StorageDamage;
+use kv_types::txn::AbortReason;
+use kv_types::wire::{ClientReply, ForwardMessage, PeerMessage, Refusal, TxnReply};
+
 use super::Core;
 use super::phase::Phase;
 use super::waiting::ReplyTo;
-use crate::id::ShardId;
 use crate::node::Output;
-use crate::storage::StorageDamage;
-use crate::txn::AbortReason;
-use crate::wire::{ClientReply, ForwardMessage, PeerMessage, Refusal, TxnReply};
 
 pub(crate) fn aborted(reason: AbortReason) -> ClientReply {
     ClientReply::Txn(TxnReply::Aborted(reason))

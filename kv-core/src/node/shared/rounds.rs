@@ -2,8 +2,8 @@
 
 use alloc::collections::VecDeque;
 
-use crate::id::Round;
-use crate::time::Instant;
+use kv_types::id::Round;
+use kv_types::time::Instant;
 
 /// The number of rounds whose start is remembered: as many as can be under way at a time. The
 /// confirmation of an older round gives no lease.

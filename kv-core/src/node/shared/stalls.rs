@@ -4,7 +4,7 @@
 
 use core::time::Duration;
 
-use crate::time::Instant;
+use kv_types::time::Instant;
 
 /// Fewer stalls are no pattern.
 const COUNT: usize = 3;

@@ -6,12 +6,13 @@ use alloc::vec::Vec;
 use core::mem;
 use core::time::Duration;
 
+use kv_types::id::{NodeId, RequestHandle, ShardId, Term, Timestamp};
+use kv_types::time::Instant;
+use kv_types::wire::{Receipt, Refusal};
+
 use super::batches::BatchQuery;
 use super::replica::Replicas;
 use super::waiting::{LeaderQuery, Question};
-use crate::id::{NodeId, RequestHandle, ShardId, Term, Timestamp};
-use crate::time::Instant;
-use crate::wire::{Receipt, Refusal};
 
 /// Limit on the requests under way.
 pub(crate) const OUT_MAX: usize = 4;

@@ -3,9 +3,10 @@
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
-use crate::id::{LogIndex, NodeId};
+use kv_types::id::{LogIndex, NodeId};
+use kv_types::storage::StateHash;
+
 use crate::raft::Configuration;
-use crate::storage::StateHash;
 use crate::tables::SortedMap;
 
 /// The number of checkpoints that are kept. Replicas that are further behind cannot be compared.

@@ -4,14 +4,15 @@ use alloc::boxed::Box;
 use alloc::format;
 use alloc::string::String;
 
+use kv_types::eventual::{Reply, Request, Subject};
+use kv_types::id::{NodeId, RequestHandle, ShardId};
+use kv_types::op::Key;
+use kv_types::time::Instant;
+use kv_types::txn::AbortReason;
+use kv_types::wire::{ClientReply, ClientRequest, Refusal, RefusalClass, TxnReply, TxnRequest};
+
 use super::Core;
-use crate::eventual::{Reply, Request, Subject};
-use crate::id::{NodeId, RequestHandle, ShardId};
 use crate::observe::{Ending, Operation, SlowOperation, Stage, Stopwatch, listed};
-use crate::op::Key;
-use crate::time::Instant;
-use crate::txn::AbortReason;
-use crate::wire::{ClientReply, ClientRequest, Refusal, RefusalClass, TxnReply, TxnRequest};
 
 impl Core {
     pub(crate) fn begin_timing(
@@ -26,7 +27,7 @@ impl Core {
             // A batch is shown under the shard of its first key.
             let shard: ShardId = match (body, key, &self.map) {
                 (ClientRequest::ReadMany { .. }, Some(key), Some(map)) => {
-                    crate::ring::shard_of(key, map.shard_count())
+                    kv_types::ring::shard_of(key, map.shard_count())
                 }
                 _ => shard,
             };
@@ -59,7 +60,9 @@ impl Core {
         slow.unix_ms = self.own_wall().as_millis() as u64;
         slow.operation = watch.operation.map(Operation::name).unwrap_or_default().into();
         slow.shard = match (watch.shard, &watch.key, &self.map) {
-            (ShardId::LOCAL, Some(key), Some(map)) => crate::ring::shard_of(key, map.shard_count()),
+            (ShardId::LOCAL, Some(key), Some(map)) => {
+                kv_types::ring::shard_of(key, map.shard_count())
+            }
             (shard, ..) => shard,
         };
         slow.key = watch.shown_key();

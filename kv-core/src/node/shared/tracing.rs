@@ -5,13 +5,13 @@
 
 use alloc::vec::Vec;
 
+use kv_types::id::{LogIndex, RequestHandle, ShardId};
+use kv_types::wire::PeerMessage;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::Core;
 use super::waiting::ReplyTo;
-use crate::id::{LogIndex, RequestHandle, ShardId};
 use crate::observe::{Ending, Span, Stage, Stopwatch, TraceParent};
-use crate::wire::PeerMessage;
 
 impl Core {
     /// The id of another span; none if the node records no spans now. It is not drawn from the node's

@@ -1,13 +1,14 @@
-//! The checks that keep unchecked writes out of [unique indexes](crate::index).
+//! The checks that keep unchecked writes out of [unique indexes](kv_types::index).
 
 use alloc::string::String;
 use alloc::sync::Arc;
 
+use kv_types::id::{Epoch, ShardId};
+use kv_types::index::{Schema, Select, Selection};
+use kv_types::txn::TxnWrite;
+use kv_types::wire::{ClientReply, Refusal};
+
 use super::Core;
-use crate::id::{Epoch, ShardId};
-use crate::index::{Schema, Select, Selection};
-use crate::txn::TxnWrite;
-use crate::wire::{ClientReply, Refusal};
 
 impl Core {
     /// The schema that a replica has applied; none if there has never been one.

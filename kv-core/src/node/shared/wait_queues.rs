@@ -4,13 +4,13 @@ use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 
 use bytes::Bytes;
+use kv_types::id::{RequestHandle, ShardId, Term, Timestamp};
+use kv_types::meeting::{Line, Reply, Serial};
+use kv_types::op::Key;
+use kv_types::time::Instant;
+use kv_types::wire::Refusal;
 
 use super::held::{Answers, Held, SILENCE_MAX, release_old};
-use crate::id::{RequestHandle, ShardId, Term, Timestamp};
-use crate::meeting::{Line, Reply, Serial};
-use crate::op::Key;
-use crate::time::Instant;
-use crate::wire::Refusal;
 
 /// The most memory of all queues of a node, about.
 const BYTES_MAX: usize = 32 * 1024 * 1024;

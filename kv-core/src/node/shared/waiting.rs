@@ -10,16 +10,17 @@ use alloc::boxed::Box;
 use alloc::vec::Vec;
 use core::time::Duration;
 
-use crate::id::{
+use kv_types::id::{
     Epoch, KeyspaceId, LogIndex, NodeId, RequestHandle, RequestId, Round, ShardId, Timestamp,
 };
+use kv_types::machine::{Command, Query};
+use kv_types::op::{Key, KeyRange, PageLimit, WriteOp};
+use kv_types::time::Instant;
+use kv_types::txn::{AbortReason, Age, Decision, Grant, Part, TxnId, TxnWrite};
+use kv_types::values::Moment;
+use kv_types::wire::{ClientReply, TxnStep};
+
 use crate::locks::{LockMode, Target};
-use crate::machine::{Command, Query};
-use crate::op::{Key, KeyRange, PageLimit, WriteOp};
-use crate::time::Instant;
-use crate::txn::{AbortReason, Age, Decision, Grant, Part, TxnId, TxnWrite};
-use crate::values::Moment;
-use crate::wire::{ClientReply, TxnStep};
 
 /// The receiver of an answer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -257,8 +258,8 @@ impl Step {
     /// Bytes of the step's content.
     pub(crate) fn size(&self) -> usize {
         match self {
-            Self::Lock { query: Query::Run(run), .. } => crate::codec::encoded_bytes(run),
-            Self::Lock { query: Query::Fetch(fetch), .. } => crate::codec::encoded_bytes(fetch),
+            Self::Lock { query: Query::Run(run), .. } => kv_types::codec::encoded_bytes(run),
+            Self::Lock { query: Query::Fetch(fetch), .. } => kv_types::codec::encoded_bytes(fetch),
             Self::Lock { .. } | Self::Scan(_) => 0,
             Self::Prepare { part, .. } | Self::Commit { part, .. } => part.size(),
         }

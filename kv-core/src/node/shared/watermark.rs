@@ -11,8 +11,8 @@
 use alloc::collections::VecDeque;
 use core::time::Duration;
 
-use crate::id::Timestamp;
-use crate::time::Instant;
+use kv_types::id::Timestamp;
+use kv_types::time::Instant;
 
 /// The number of steps in which the watermark moves through one retention.
 pub(super) const WATERMARK_STEPS: u32 = 8;

@@ -22,14 +22,15 @@ use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use core::time::Duration;
 
+use kv_types::id::{LogIndex, NodeId, ShardId, Term};
+use kv_types::storage::{InstalledState, SnapshotId, StorageRequest};
+use kv_types::wire::snapshot::{ChunkRefusal, SnapshotChunk};
+use kv_types::wire::{PeerMessage, SnapshotMessage};
+
 use super::Output;
 use super::shared::Core;
-use crate::id::{LogIndex, NodeId, ShardId, Term};
-use crate::machine::{ChunkRefusal, SnapshotChunk};
 use crate::raft::Timings;
-use crate::storage::{InstalledState, SnapshotId, StorageRequest};
 use crate::tables::SortedMap;
-use crate::wire::{PeerMessage, SnapshotMessage};
 use retention::Retention;
 use window::{CHUNKS_MAX, Window};
 

@@ -7,10 +7,11 @@
 
 use alloc::vec::Vec;
 
-use crate::id::{LogIndex, ShardId};
+use kv_types::id::{LogIndex, ShardId};
+use kv_types::storage::StorageRequest;
+
 use crate::node::Output;
 use crate::node::shared::Core;
-use crate::storage::StorageRequest;
 
 /// The budget for all retained entries, as a multiple of the node's slack.
 const BUDGET_PER_SLACK: usize = 8;

@@ -6,8 +6,8 @@
 use alloc::collections::VecDeque;
 use core::time::Duration;
 
-use crate::machine::SnapshotChunk;
-use crate::time::Instant;
+use kv_types::time::Instant;
+use kv_types::wire::snapshot::SnapshotChunk;
 
 /// The largest window: 4 MiB, or 200 MB/s at a round trip of 20 ms.
 pub(super) const CHUNKS_MAX: usize = 16;

@@ -35,12 +35,13 @@
 use alloc::vec::Vec;
 use core::mem;
 
+use kv_types::id::{NodeId, ShardId, Timestamp};
+use kv_types::wire::{Elsewhere, Issued, OracleMessage, PeerMessage, Receipt};
+
 use super::oracle::Oracle;
-use crate::id::{NodeId, ShardId, Timestamp};
 use crate::node::shared::Core;
 use crate::node::shared::stamps::{Asked, OUT_MAX};
 use crate::oracle::REQUEST_MAX;
-use crate::wire::{Elsewhere, Issued, OracleMessage, PeerMessage, Receipt};
 
 /// Requests timestamps for all registered work, unless enough requests are under way.
 pub(crate) fn ask(core: &mut Core, oracle: &mut Oracle) {

@@ -21,16 +21,17 @@ use alloc::vec::Vec;
 use core::mem;
 use core::time::Duration;
 
+use kv_types::cluster_time::ClusterTime;
+use kv_types::id::{LogIndex, NodeId, Round, ShardId, Term, Timestamp};
+use kv_types::time::Instant;
+use kv_types::wire::{Elsewhere, Issued, OracleMessage, PeerMessage, Receipt, Refusal};
+
 use super::asking;
 use super::stepping::{self, Stepping};
-use crate::cluster_time::ClusterTime;
-use crate::id::{LogIndex, NodeId, Round, ShardId, Term, Timestamp};
 use crate::node::shared::Core;
 use crate::node::shared::waiting::ReplyTo;
 use crate::node::{Event, Output};
 use crate::oracle::{AHEAD, COUNT_MAX, Issuer};
-use crate::time::Instant;
-use crate::wire::{Elsewhere, Issued, OracleMessage, PeerMessage, Receipt, Refusal};
 
 /// Limit on the requests that wait. Each node has one under way at a time, or a few if it abandoned
 /// some.

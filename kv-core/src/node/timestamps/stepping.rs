@@ -1,6 +1,6 @@
 //! Steps of cluster time, as leader of the meta group: when to wait for one, and the requests of operators.
 //!
-//! [`cluster_time`](crate::cluster_time) has the rules by which apply steps. A step shortens the TTL of everything that
+//! [`cluster_time`](kv_types::cluster_time) has the rules by which apply steps. A step shortens the TTL of everything that
 //! was written after the outage and before the step, so the leader issues no timestamp in between.
 
 use alloc::format;
@@ -8,17 +8,17 @@ use alloc::vec::Vec;
 use core::mem::{self, Discriminant};
 use core::time::Duration;
 
+use kv_types::cluster_time::{ClusterTime, TimeProblem, TimeRecord, TimedRaise, period};
+use kv_types::id::{ShardId, Timestamp};
+use kv_types::machine::Command;
 use kv_types::oracle::millis;
+use kv_types::time::Instant;
+use kv_types::wire::{AdminReply, ClientReply, Refusal};
 
-use crate::cluster_time::{ClusterTime, TimeProblem, TimeRecord, TimedRaise, period};
-use crate::id::{ShardId, Timestamp};
-use crate::machine::Command;
 use crate::node::shared::Core;
 use crate::node::shared::waiting::ReplyTo;
 use crate::node::{Event, Output};
 use crate::oracle::{AHEAD, Issuer, Raise};
-use crate::time::Instant;
-use crate::wire::{AdminReply, ClientReply, Refusal};
 
 /// The longest wait for the clocks of a majority. The voters that have elected a leader have told it theirs, so this
 /// passes only if one of them is wrong and the others are down.

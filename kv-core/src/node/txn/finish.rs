@@ -14,16 +14,17 @@ use alloc::vec::Vec;
 use core::mem;
 use core::time::Duration;
 
+use kv_types::id::{NodeId, RequestId, ShardId};
+use kv_types::machine::Command;
+use kv_types::storage::Outcome;
+use kv_types::txn::{AbortReason, Decision, TxnId, TxnOutcome};
+use kv_types::wire::{PeerMessage, TxnMessage};
+
 use super::planted;
-use crate::id::{NodeId, RequestId, ShardId};
-use crate::machine::Command;
 use crate::node::shared::Core;
 use crate::node::shared::locking::{DecisionDelivery, InDoubt};
 use crate::node::shared::replica::Replica;
 use crate::node::shared::waiting::Hold;
-use crate::storage::Outcome;
-use crate::txn::{AbortReason, Decision, TxnId, TxnOutcome};
-use crate::wire::{PeerMessage, TxnMessage};
 
 /// The silence after which a prepared participant asks the anchor: one missed beat of the
 /// coordinator.

@@ -17,8 +17,9 @@ pub(super) mod upkeep;
 
 use alloc::collections::BTreeMap;
 
-use crate::id::RequestHandle;
-use crate::time::Instant;
+use kv_types::id::RequestHandle;
+use kv_types::time::Instant;
+
 use quotas::QuotaCheck;
 use scans::Probe;
 

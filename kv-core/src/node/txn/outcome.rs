@@ -5,12 +5,13 @@
 //! commit came first, its entry has the outcome; if not, no copy of the commit will count. A
 //! decision that was forgotten is reported as forgotten.
 
+use kv_types::id::{Epoch, RequestHandle, RequestId, ShardId};
+use kv_types::txn::{AbortReason, TxnId};
+use kv_types::wire::Refusal;
+
 use super::planted;
-use crate::id::{Epoch, RequestHandle, RequestId, ShardId};
 use crate::node::shared::Core;
 use crate::node::shared::replica::Replica;
-use crate::txn::{AbortReason, TxnId};
-use crate::wire::Refusal;
 
 /// Answers the question for the outcome of a transaction. The client that asks does not know
 /// which answers the transaction's own client has received, so the question acknowledges none

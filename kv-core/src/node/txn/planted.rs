@@ -1,15 +1,16 @@
-//! Steps of planted bugs ([`mutants`](crate::mutants)); no product runs any of this.
+//! Steps of planted bugs ([`mutants`](kv_types::mutants)); no product runs any of this.
 
 use alloc::vec::Vec;
 
+use kv_types::id::{RequestHandle, RequestId, ShardId};
+use kv_types::op::Page;
+use kv_types::txn::{AbortReason, TxnId, TxnOutcome};
+use kv_types::wire::{Refusal, TxnMessage};
+
 use super::finish;
-use crate::id::{RequestHandle, RequestId, ShardId};
 use crate::locks::Target;
 use crate::node::shared::Core;
 use crate::node::shared::replies::aborted;
-use crate::op::Page;
-use crate::txn::{AbortReason, TxnId, TxnOutcome};
-use crate::wire::{Refusal, TxnMessage};
 
 /// `ScanLocksRowsOnly`: the locks on the rows of a page.
 pub(crate) fn locks_on_rows(page: &Page) -> Vec<Target> {

@@ -4,16 +4,18 @@
 //! accepted if they fit or add nothing. That happens before the step takes its last locks. A value may change in
 //! between, but only by writes that the limit has accepted too.
 
+use kv_types::id::{LogIndex, RequestHandle, Timestamp};
+use kv_types::machine::Query;
+use kv_types::read::Answer;
+use kv_types::storage::{Read, StorageRequest};
+use kv_types::txn::Part;
+use kv_types::wire::{ClientReply, Refusal, TxnRequest};
+
 use super::{Transactions, steps};
-use crate::id::{LogIndex, RequestHandle, Timestamp};
-use crate::machine::{Answer, Query};
 use crate::node::Output;
 use crate::node::shared::Core;
 use crate::node::shared::waiting::TxnPlace;
 use crate::observe::Stage;
-use crate::storage::{Read, StorageRequest};
-use crate::txn::Part;
-use crate::wire::{ClientReply, Refusal, TxnRequest};
 
 /// Limit on the checks under way on all shards.
 const CHECKS_MAX: usize = 256;

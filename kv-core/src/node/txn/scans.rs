@@ -22,19 +22,20 @@
 //! **What this leaves out:** shrinking a lock when the page turns out to be shorter than the
 //! probe's; scans that lock for update.
 
+use kv_types::id::{LogIndex, RequestHandle, ShardId, Timestamp};
+use kv_types::machine::Query;
+use kv_types::op::{KeyRange, Page, PageLimit};
+use kv_types::storage::{Read, StorageRequest};
+use kv_types::txn::TxnId;
+use kv_types::wire::{ClientReply, Refusal, TxnRequest};
+
 use super::planted::locks_on_rows;
 use super::{Transactions, steps};
-use crate::id::{LogIndex, RequestHandle, ShardId, Timestamp};
 use crate::locks::Target;
-use crate::machine::Query;
 use crate::node::Output;
 use crate::node::shared::Core;
 use crate::node::shared::waiting::{ScanStep, Step, TxnPlace};
 use crate::observe::Stage;
-use crate::op::{KeyRange, Page, PageLimit};
-use crate::storage::{Read, StorageRequest};
-use crate::txn::TxnId;
-use crate::wire::{ClientReply, Refusal, TxnRequest};
 
 /// Limit on the probes under way on all shards: each of them reads a page.
 const PROBES_MAX: usize = 256;

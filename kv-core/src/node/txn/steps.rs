@@ -20,10 +20,16 @@
 use alloc::vec::Vec;
 use core::time::Duration;
 
+use kv_types::id::{RequestHandle, ShardId};
+use kv_types::machine::{Command, Query};
+use kv_types::op::{Key, KeyRange, VALUE_BYTES_MAX, Value};
+use kv_types::read::Fetch;
+use kv_types::txn;
+use kv_types::txn::{AbortReason, Age, Grant, Part, RANGES_PER_SHARD_MAX, TxnId, TxnWrite};
+use kv_types::wire::{ClientReply, Refusal, TxnReply, TxnRequest};
+
 use super::{Transactions, finish};
-use crate::id::{RequestHandle, ShardId};
 use crate::locks::{Acquire, LockMode, Target};
-use crate::machine::{Command, Query};
 use crate::node::shared::Core;
 use crate::node::shared::checks::check_size;
 use crate::node::shared::locking::{ActiveTxn, Owner};
@@ -31,11 +37,6 @@ use crate::node::shared::replies::aborted;
 use crate::node::shared::waiting::{
     AwaitingTimestamp, Confirmation, Hold, LeaderQuery, Step, TxnPlace, WaitingStep, Work,
 };
-use crate::op::{Key, KeyRange, VALUE_BYTES_MAX, Value};
-use crate::read::Fetch;
-use crate::txn;
-use crate::txn::{AbortReason, Age, Grant, Part, RANGES_PER_SHARD_MAX, TxnId, TxnWrite};
-use crate::wire::{ClientReply, Refusal, TxnReply, TxnRequest};
 
 /// Limit on the steps of a transaction on one shard, repetitions included.
 const STEPS_MAX: usize = 4 * txn::OPERATIONS_MAX;

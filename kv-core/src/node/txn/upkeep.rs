@@ -7,13 +7,14 @@
 use alloc::vec::Vec;
 use core::time::Duration;
 
+use kv_types::id::ShardId;
+use kv_types::time::Instant;
+use kv_types::txn::{AbortReason, TxnId};
+
 use super::{Transactions, finish};
-use crate::id::ShardId;
 use crate::node::shared::Core;
 use crate::node::shared::locking::ActiveTxn;
 use crate::node::shared::replica::Replica;
-use crate::time::Instant;
-use crate::txn::{AbortReason, TxnId};
 
 /// The interval between two ticks.
 const TICK: Duration = Duration::from_millis(100);

@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
 
-use kv_core::id::{LogIndex, NodeId};
-use kv_core::storage::RecoveredGroup;
+use kv_types::id::{LogIndex, NodeId};
+use kv_types::storage::RecoveredGroup;
 
 use super::{Script, Snapshot, label, node};
 

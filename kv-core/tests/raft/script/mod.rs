@@ -9,14 +9,14 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt::Write as _;
 use std::time::Duration;
 
-use kv_core::id::{AppendId, Epoch, LogId, LogIndex, NodeId, ShardId, Term};
-use kv_core::machine::configuration_in;
 use kv_core::node::{Limits, Timings};
 use kv_core::raft::{Configuration, Envelope, Group, GroupConfig, Role};
-use kv_core::rng::Rng;
-use kv_core::storage::{Entry, GroupWrite, RecoveredGroup};
-use kv_core::time::Instant;
-use kv_core::wire::RaftMessage;
+use kv_types::id::{AppendId, Epoch, LogId, LogIndex, NodeId, ShardId, Term};
+use kv_types::machine::configuration_in;
+use kv_types::rng::Rng;
+use kv_types::storage::{Entry, GroupWrite, RecoveredGroup};
+use kv_types::time::Instant;
+use kv_types::wire::RaftMessage;
 
 pub(crate) use random::run_random;
 use show::{label, send, show_entry, show_write};
@@ -264,7 +264,7 @@ impl Script {
             has_leases: self.has_leases,
             limits: self.limits,
             life: self.replicas[&id].life,
-            level: kv_core::level::FormatLevel::NEWEST,
+            level: kv_types::level::FormatLevel::NEWEST,
         };
         let rng = Rng::fork(self.boot_count, "script");
         let replica = self.replicas.get_mut(&id).unwrap();

@@ -1,8 +1,8 @@
 //! Random schedules.
 
-use kv_core::id::{LogIndex, NodeId};
 use kv_core::raft::Role;
-use kv_core::rng::Rng;
+use kv_types::id::{LogIndex, NodeId};
+use kv_types::rng::Rng;
 
 use super::Script;
 

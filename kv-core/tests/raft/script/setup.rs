@@ -3,11 +3,11 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use kv_core::id::{Epoch, LogId, LogIndex, NodeId, Term};
-use kv_core::machine::Command;
 use kv_core::raft::Configuration;
-use kv_core::storage::{Entry, HardState, RecoveredGroup};
-use kv_core::wire::RaftMessage;
+use kv_types::id::{Epoch, LogId, LogIndex, NodeId, Term};
+use kv_types::machine::Command;
+use kv_types::storage::{Entry, HardState, RecoveredGroup};
+use kv_types::wire::RaftMessage;
 
 use super::{Disk, Message, Script, node};
 

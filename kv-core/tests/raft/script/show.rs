@@ -2,11 +2,11 @@
 
 use std::fmt::Write as _;
 
-use kv_core::id::NodeId;
-use kv_core::machine::Command;
 use kv_core::raft::{Envelope, Group};
-use kv_core::storage::{Entry, GroupWrite};
-use kv_core::wire::{RaftMessage, Standing, VoteKind};
+use kv_types::id::NodeId;
+use kv_types::machine::Command;
+use kv_types::storage::{Entry, GroupWrite};
+use kv_types::wire::{RaftMessage, Standing, VoteKind};
 
 use super::Message;
 

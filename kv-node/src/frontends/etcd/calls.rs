@@ -11,7 +11,6 @@ use hyper::body::Incoming;
 use hyper::header::{CONTENT_TYPE, ORIGIN};
 use hyper::{Request, Response};
 use kv_client::Client;
-use kv_core::access::{Credentials, Login};
 use kv_etcd::grpc::{self, Message};
 use kv_etcd::json::Json;
 use kv_etcd::messages::{
@@ -21,6 +20,7 @@ use kv_etcd::messages::{
     WatchResponse, alarm_action,
 };
 use kv_etcd::{Code, Peer, Replica, Result, Session, Status, members};
+use kv_types::access::{Credentials, Login};
 use tokio::sync::{OwnedSemaphorePermit, mpsc, oneshot};
 use tokio::time::{sleep, timeout};
 

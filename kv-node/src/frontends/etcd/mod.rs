@@ -16,9 +16,9 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use kv_client::Client;
-use kv_core::access::{Caller, UserId};
-use kv_core::id::{Address, Incarnation, NodeId};
 use kv_etcd::{Etcd, Hub, Limits, Memory, Replica, Result, Status, members};
+use kv_types::access::{Caller, UserId};
+use kv_types::id::{Address, Incarnation, NodeId};
 use tokio::net::TcpListener;
 use tokio::sync::{Mutex, OwnedSemaphorePermit, Semaphore};
 use tokio::task::JoinSet;

@@ -11,13 +11,13 @@ use std::time::Duration;
 use bytes::Bytes;
 use kv_client::Client;
 use kv_client::access::{digest_of, new_token};
-use kv_core::access::{Access, Credentials, Login, UserId};
-use kv_core::client::Call;
-use kv_core::op::{Key, Value};
-use kv_core::revision::STATE_PREFIX;
-use kv_core::values::{Expiry, Lifetime, Only, Op, StringOp};
 use kv_etcd::{Code, Result, Status};
+use kv_router::Call;
 use kv_task::{Attempts, Store as _, Transaction, answer, catalog, transact};
+use kv_types::access::{Access, Credentials, Login, UserId};
+use kv_types::op::{Key, Value};
+use kv_types::revision::STATE_PREFIX;
+use kv_types::values::{Expiry, Lifetime, Only, Op, StringOp};
 use tokio::time::Instant;
 
 /// The prefix of a token.
@@ -153,7 +153,7 @@ impl Tokens {
 
     async fn key(&self, name: &str) -> Result<Key> {
         let catalog = catalog::keyspaces(&self.client).await?.catalog;
-        let keyspace = catalog.named(kv_core::lease::KEYSPACE).or(Err(Status::INVALID_TOKEN))?.id;
+        let keyspace = catalog.named(kv_types::lease::KEYSPACE).or(Err(Status::INVALID_TOKEN))?.id;
         Ok(Key { keyspace, bytes: format!("{STATE_PREFIX}token/{name}").into() })
     }
 

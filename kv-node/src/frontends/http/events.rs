@@ -7,7 +7,7 @@ use axum::http::header::ACCEPT;
 use axum::http::{Method, Request, StatusCode};
 use axum::response::{IntoResponse as _, Response};
 use kv_client::Timestamp;
-use kv_client::feeds::{Change, ScopedCursor};
+use kv_client::feeds::{Change, Cursor};
 
 use super::words;
 
@@ -40,7 +40,7 @@ pub(super) fn reconnect_if_temporary(original: Response) -> Response {
 }
 
 /// Begins an event. The id depends on the watch, whereas watchers can share the rest.
-pub(super) fn write_id(cursor: ScopedCursor, out: &mut Vec<u8>) {
+pub(super) fn write_id(cursor: Cursor, out: &mut Vec<u8>) {
     _ = writeln!(out, "id: {cursor}");
 }
 

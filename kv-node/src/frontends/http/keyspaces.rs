@@ -73,7 +73,7 @@ pub(super) async fn create(
     body: Body,
 ) -> Result<Response, Failure> {
     let name: String = name(&uri, &[])?;
-    kv_core::keyspace::check_new_name(&name)
+    kv_types::keyspace::check_new_name(&name)
         .map_err(|error| Failure::invalid(error.to_string()))?;
     Ok(changed(api.client.create_keyspace(&name, &settings(&api, body).await?).await?))
 }

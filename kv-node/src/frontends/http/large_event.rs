@@ -9,10 +9,10 @@ use std::io::Write as _;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
-use kv_client::feeds::{Change, ScopedCursor, deferred_value};
+use kv_client::feeds::{Change, Cursor, deferred_value};
 use kv_client::{Client, ClientError, Timestamp};
-use kv_core::op::VALUE_BYTES_MAX;
 use kv_task::budget::{Budget, Reservation};
+use kv_types::op::VALUE_BYTES_MAX;
 use tokio::time::sleep;
 
 use super::events::write_id;
@@ -46,7 +46,7 @@ pub(super) struct LargeEvent {
     /// The rest of the value that is being sent, and true if it is text.
     value: Option<(Bytes, bool)>,
     /// The id of a commit. It comes last, so that no client takes an interrupted event for received.
-    id: Option<ScopedCursor>,
+    id: Option<Cursor>,
     _reservation: Reservation,
 }
 
@@ -56,7 +56,7 @@ impl LargeEvent {
         budget: &Budget,
         changes: Vec<(Timestamp, Change)>,
         deferred: BTreeSet<Bytes>,
-        id: Option<ScopedCursor>,
+        id: Option<Cursor>,
     ) -> Self {
         let fetched_bytes = if deferred.is_empty() { 0 } else { VALUE_BYTES_MAX };
         let bytes = value_bytes(changes.iter().map(|(_, change)| change)) + fetched_bytes;

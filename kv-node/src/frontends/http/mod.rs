@@ -40,9 +40,9 @@ use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
 use kv_client::Client;
 use kv_client::sql::Engine;
-use kv_core::access::{Access, Caller, Login};
-use kv_core::id::Address;
-use kv_core::wire::Refusal;
+use kv_types::access::{Access, Caller, Login};
+use kv_types::id::Address;
+use kv_types::wire::Refusal;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Mutex;
 

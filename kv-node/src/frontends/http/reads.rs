@@ -11,7 +11,7 @@ use axum::http::{HeaderMap, StatusCode, Uri};
 use axum::response::{IntoResponse as _, Response};
 use futures_util::stream;
 use kv_client::{KeyInfo, KeyRange, Keys, PageLimit, Timestamp};
-use kv_core::op::{Key, VALUE_BYTES_MAX};
+use kv_types::op::{Key, VALUE_BYTES_MAX};
 use percent_encoding::{NON_ALPHANUMERIC, percent_encode};
 use serde_json::{Value, json};
 

@@ -12,10 +12,10 @@ use axum::http::{HeaderMap, Uri};
 use axum::response::Response;
 use bytes::Bytes;
 use futures_util::stream;
-use kv_client::feeds::{Change, Cursor, Event, Feed, ScopedCursor, Start, Subject, Watch};
+use kv_client::feeds::{Change, Cursor, Event, Feed, Start, Subject, Watch};
 use kv_client::{Client, ClientError, Timestamp};
-use kv_core::access::Right;
-use kv_core::op::Key;
+use kv_types::access::Right;
+use kv_types::op::Key;
 use serde_json::json;
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
@@ -79,7 +79,7 @@ pub(super) async fn watch(
     // A browser repeats its first request, and adds the header.
     let resumed =
         headers.get("last-event-id").map(|id| String::from_utf8_lossy(id.as_bytes()).parse());
-    let resumed: Option<ScopedCursor> = resumed.transpose().map_err(ClientError::from)?;
+    let resumed: Option<Cursor> = resumed.transpose().map_err(ClientError::from)?;
     let start: Start =
         match (query.parsed("cursor")?, query.parsed("after")?, query.parsed("snapshot")?) {
             (Some(cursor), None, None | Some(false)) => Start::Resume(cursor),
@@ -102,8 +102,8 @@ pub(super) async fn watch(
         .watch(subject, resumed.map_or(start, Start::Resume))
         .await?
         .with_value_budget(WATCH_BYTES_MAX);
-    let cursor = Cursor { keyspace: first.keyspace, version: Timestamp(0) };
-    let position: ScopedCursor = beginning.scoped(cursor);
+    let cursor = Cursor::new(first.keyspace, Timestamp(0));
+    let position: Cursor = beginning.scoped(cursor);
     let watcher = Watcher {
         client,
         hubs: api.hubs,
@@ -147,9 +147,9 @@ struct Watcher {
     seat: Seat,
     /// The source of the snapshot and of the first mark.
     beginning: Option<Watch>,
-    position: ScopedCursor,
+    position: Cursor,
     /// The `Last-Event-ID` of the request, until the first events are sent.
-    last_id: Option<ScopedCursor>,
+    last_id: Option<Cursor>,
     /// The event that is partly sent.
     large: Option<LargeEvent>,
     /// The time before which it sends nothing.
@@ -199,7 +199,7 @@ impl Watcher {
                         break;
                     }
                     true if Instant::now() >= idle_at => {
-                        self.write(Event::Progress(self.position.cursor), &mut out);
+                        self.write(Event::Progress(self.position), &mut out);
                         break;
                     }
                     true => timeout_at(idle_at, self.seat.news.notified()).await.or(Ok(())),
@@ -234,7 +234,7 @@ impl Watcher {
             Event::Commit(commit, cursor) if is_large(commit.changes.iter(), &deferred) => {
                 let version = commit.version;
                 let changes = commit.changes.into_iter().map(|change| (version, change)).collect();
-                self.position.cursor = cursor;
+                self.position = cursor;
                 self.large =
                     Some(LargeEvent::new(budget, changes, deferred, Some(self.position)).await);
                 _ = write!(out, "data: {{\"version\":\"{version}\",\"changes\":[");
@@ -245,13 +245,13 @@ impl Watcher {
 
     /// Writes what the shared reader has. Returns false if that is too far ahead.
     fn take(&mut self, out: &mut Vec<u8>) -> Result<bool, Failure> {
-        let mut id: ScopedCursor = self.position;
-        self.seat.take(&mut self.position.cursor.version, |Told { commit, event }| {
+        let mut id: Cursor = self.position;
+        self.seat.take(&mut self.position.version, |Told { commit, event }| {
             let is_own = |change: &&Change| self.seat.subject.contains(&change.key);
             let own = commit.changes.iter().filter(is_own);
             let count: usize = own.clone().count();
             if count > 0 {
-                id.cursor.version = commit.version;
+                id.version = commit.version;
                 write_id(id, out);
                 match count == commit.changes.len() {
                     true => out.extend_from_slice(event),
@@ -268,7 +268,7 @@ impl Watcher {
         let _turn = hubs.catching_up.acquire().await;
         let mut watch: Watch = self
             .client
-            .watch(self.seat.subject.clone(), Start::Cursor(self.position.cursor))
+            .watch(self.seat.subject.clone(), Start::Resume(self.position))
             .await?
             .with_value_budget(WATCH_BYTES_MAX);
         // The first mark is the cursor itself.
@@ -290,12 +290,12 @@ impl Watcher {
                 write_changes(keys.iter().map(|(version, key)| (*version, key)), out);
             }
             Event::Commit(commit, cursor) => {
-                self.position.cursor = cursor;
+                self.position = cursor;
                 write_id(self.position, out);
                 write_commit(commit.version, commit.changes.iter(), out);
             }
             Event::Progress(cursor) => {
-                (self.position.cursor, self.beginning) = (cursor, None);
+                (self.position, self.beginning) = (cursor, None);
                 write_id(self.position, out);
                 _ = write!(
                     out,

@@ -19,10 +19,10 @@ use kv_client::values::ErrorKind;
 use kv_client::{
     Client, ClientError, Found, Setting, Timestamp, Transaction, VERSION_BUFFERED, WriteBatch,
 };
-use kv_core::access::receipt_prefix;
-use kv_core::keyspace::RECEIPT_MS;
-use kv_core::op::VALUE_BYTES_MAX;
-use kv_core::txn::OPERATIONS_MAX;
+use kv_types::access::receipt_prefix;
+use kv_types::keyspace::RECEIPT_MS;
+use kv_types::op::VALUE_BYTES_MAX;
+use kv_types::txn::OPERATIONS_MAX;
 use serde::de::{Error as _, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::{Value, json};
@@ -240,7 +240,7 @@ impl Plan {
                 ([Op::Put { key, value, ttl_ms: Some(ttl) }], _)
                     if client.keyspace_id().is_eventual() =>
                 {
-                    let expiry = kv_core::values::Expiry::After(ttl.0.as_millis() as u64);
+                    let expiry = kv_types::values::Expiry::After(ttl.0.as_millis() as u64);
                     let put = client.put_eventual_expiring(key.0.clone(), value.0.clone(), expiry);
                     return done(Some(put.await?));
                 }

@@ -14,11 +14,11 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use kv_core::id::{RequestHandle, SessionId};
-use kv_core::machine::Command;
 use kv_core::node::{Arrival, Budget};
-use kv_core::storage::Entry;
-use kv_core::wire::{ClientReply, ClientRequest, Priority, Refusal};
+use kv_types::id::{RequestHandle, SessionId};
+use kv_types::machine::Command;
+use kv_types::storage::Entry;
+use kv_types::wire::{ClientReply, ClientRequest, Priority, Refusal};
 
 use crate::engine::{Check, ProcessId};
 

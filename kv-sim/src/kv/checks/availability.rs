@@ -4,7 +4,7 @@
 //! [`Timeline`] of the run: each check finds the episodes that are long enough to judge, and a run
 //! without any proves nothing.
 
-use kv_core::id::ShardId;
+use kv_types::id::ShardId;
 
 use crate::engine::{Check, FaultKind};
 use crate::kv::checks::timeline::{Episode, SlowDisk, Timeline};
@@ -226,9 +226,9 @@ fn relieved(timeline: &Timeline, slow: &SlowDisk) -> Judged {
 
 #[cfg(test)]
 mod tests {
-    use kv_core::id::Term;
     use kv_core::node::Event;
     use kv_core::raft::Role;
+    use kv_types::id::Term;
 
     use super::*;
     use crate::engine::{CheckVerdict, FaultEdge, ProcessId};

@@ -11,9 +11,9 @@ mod update;
 
 use std::collections::BTreeMap;
 
-use kv_core::eventual::Cell;
-use kv_core::id::{NodeId, ShardId};
-use kv_core::op::Key;
+use kv_types::eventual::Cell;
+use kv_types::id::{NodeId, ShardId};
+use kv_types::op::Key;
 
 use crate::engine::World;
 use crate::kv::checks::membership::{newest_map, replicas};

@@ -6,8 +6,8 @@
 
 use std::time::Duration;
 
-use kv_core::id::{Term, Timestamp};
 use kv_core::oracle::AHEAD;
+use kv_types::id::{Term, Timestamp};
 
 use crate::engine::{
     Check, FaultKind, FaultSpec, ProcessId, Selector, TimelineFault, TimelineStep, Violation,

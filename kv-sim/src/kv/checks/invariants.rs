@@ -5,11 +5,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use kv_core::cluster::ClusterMap;
-use kv_core::id::{Incarnation, LogId, LogIndex, NodeId, ShardId, Term};
 use kv_core::node::{Event, Node};
 use kv_core::raft::{Configuration, Role};
 use kv_core::tables::SortedMap;
+use kv_types::cluster::ClusterMap;
+use kv_types::id::{Incarnation, LogId, LogIndex, NodeId, ShardId, Term};
 
 use crate::engine::{Check, ProcessId, Violation};
 use crate::kv::note::Applied;
@@ -442,7 +442,7 @@ mod tests {
     fn joint(epoch: u64, voters: &[u64], outgoing: &[u64]) -> Configuration {
         let nodes = |ids: &[u64]| ids.iter().copied().map(NodeId).collect();
         let initial = Configuration::initial(voters.iter().copied().map(NodeId));
-        Configuration { epoch: kv_core::id::Epoch(epoch), outgoing: nodes(outgoing), ..initial }
+        Configuration { epoch: kv_types::id::Epoch(epoch), outgoing: nodes(outgoing), ..initial }
     }
 
     #[test]

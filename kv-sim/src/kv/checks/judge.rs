@@ -3,15 +3,15 @@
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 
-use kv_core::cluster::ClusterMap;
-use kv_core::id::{Address, KeyspaceId, NodeId, ShardId, Timestamp};
-use kv_core::level::FormatLevel;
-use kv_core::machine::{Summary, Transactions};
 use kv_core::node::ShardStatus;
-use kv_core::op::{Found, Key};
-use kv_core::ring;
 use kv_core::tables::SortedMap;
-use kv_core::values::Datum;
+use kv_types::cluster::ClusterMap;
+use kv_types::id::{Address, KeyspaceId, NodeId, ShardId, Timestamp};
+use kv_types::level::FormatLevel;
+use kv_types::machine::{Summary, Transactions};
+use kv_types::op::{Found, Key};
+use kv_types::ring;
+use kv_types::values::Datum;
 
 use crate::engine::{Check, FaultKind, ProcessId, World};
 use crate::kv::checks::membership::{newest_map, replicas};
@@ -332,7 +332,7 @@ fn stray_index_row(summary: Option<Summary>, rows: &[(Key, Timestamp, Datum)]) -
         let Ok(index) = schema.get(id) else { return !row.keyspace.is_of_feed() };
         let key = Key {
             keyspace: index.shape.prefix.keyspace,
-            bytes: kv_core::index::key_of(&row.bytes),
+            bytes: kv_types::index::key_of(&row.bytes),
         };
         rows.binary_search_by_key(&&key, |(key, ..)| key).is_err()
     };

@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use kv_core::id::ShardId;
-use kv_core::rng::Rng;
 use kv_core::tables::SortedMap;
-use kv_core::time::Instant;
-use kv_core::wire::Load;
+use kv_types::id::ShardId;
+use kv_types::rng::Rng;
+use kv_types::time::Instant;
+use kv_types::wire::Load;
 
 use crate::engine::{Check, FaultKind, FaultSpec, ProcessId};
 use crate::kv::checks::timeline::Timeline;

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use kv_core::cluster::{ClusterMap, MemberState};
-use kv_core::id::{NodeId, ShardId};
 use kv_core::tables::SortedMap;
+use kv_types::cluster::{ClusterMap, MemberState};
+use kv_types::id::{NodeId, ShardId};
 
 use crate::engine::{Check, MemberChange, Membership, ProcessId, World};
 use crate::kv::checks::invariants::Invariants;

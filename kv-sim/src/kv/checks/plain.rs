@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use bytes::{Buf as _, Bytes};
-use kv_core::values::{
+use kv_types::values::{
     End, ErrorKind, Expiry, HashOp, KeyOp, Kind, Lifetime, Moment, Number, Only, Op, Output, SetOp,
     SortedOp, Span, StringOp, When,
 };

@@ -1,6 +1,6 @@
 //! Classifies the results of calls for the service metrics.
 
-use kv_core::client::{Call, CallError, TxnOp};
+use kv_router::{Call, CallError, TxnOp};
 
 use crate::engine::Completion;
 

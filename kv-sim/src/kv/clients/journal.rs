@@ -4,10 +4,10 @@ use std::collections::VecDeque;
 use std::fmt::Debug;
 
 use bytes::Bytes;
-use kv_core::client::{Call, TxnOp};
-use kv_core::eventual::{Action, Subject};
-use kv_core::op::Key;
-use kv_core::wire::ClientRequest;
+use kv_router::{Call, TxnOp};
+use kv_types::eventual::{Action, Subject};
+use kv_types::op::Key;
+use kv_types::wire::ClientRequest;
 
 use crate::engine::{CallKind, Completion, Kind, Outbox};
 use crate::kv::note::Note;

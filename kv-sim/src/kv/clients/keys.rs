@@ -1,8 +1,8 @@
 //! Keys of workloads, by number and by shard, and the text of their values.
 
-use kv_core::id::ShardId;
-use kv_core::op::{Found, Key, Value};
-use kv_core::ring;
+use kv_types::id::ShardId;
+use kv_types::op::{Found, Key, Value};
+use kv_types::ring;
 use xxhash_rust::xxh3::xxh3_64;
 
 /// A key that is ordered by its hash. A search in a large map then reads the bytes of one key, not of

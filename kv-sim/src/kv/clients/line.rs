@@ -1,10 +1,10 @@
 //! The connections of a client to the nodes: they turn a router's requests into frames, and frames into its inputs.
 
-use kv_core::client::RouterInput;
-use kv_core::codec;
-use kv_core::id::Address;
 use kv_core::tables::SortedMap;
-use kv_core::wire::{
+use kv_router::RouterInput;
+use kv_types::codec;
+use kv_types::id::Address;
+use kv_types::wire::{
     self, ClientRequest, Context, Frame, ReadBatcher, ReplyFrame, RequestFrame, RequestPacker,
 };
 

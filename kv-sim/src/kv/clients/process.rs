@@ -10,12 +10,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use std::{fmt, mem};
 
-use kv_core::access;
-use kv_core::client::{Call, CallId, Router, RouterConfig, RouterInput};
-use kv_core::id::Address;
-use kv_core::time::Instant;
-use kv_core::wire::{ClientReply, ClientRequest, Context, Priority, RequestFrame};
+use kv_router::{Call, CallId, Router, RouterConfig, RouterInput};
 use kv_task::{CallResult, Host, Runner, Shared, TaskId, Tasks};
+use kv_types::access;
+use kv_types::id::Address;
+use kv_types::time::Instant;
+use kv_types::wire::{ClientReply, ClientRequest, Context, Priority, RequestFrame};
 
 use crate::engine::{
     Boot, Completion, Draw as _, Input, Machine, Outbox, Phase, ProcessId, Rng, fork_seed,

@@ -2,8 +2,8 @@
 
 use std::any::Any;
 
-use kv_core::op::Key;
 use kv_core::tables::SortedMap;
+use kv_types::op::Key;
 
 use crate::engine::{Check, Completion, Operations};
 use crate::kv::checks::timeline::Timeline;

@@ -17,13 +17,13 @@ use std::any::Any;
 use std::ops::Deref;
 use std::time::Duration;
 
-use kv_core::client::{Answer, Call, CallError, TxnHandle, TxnOptions};
-use kv_core::id::Timestamp;
-use kv_core::op::{Value, WriteOp};
-use kv_core::time::Instant;
-use kv_core::txn::{AbortReason, Age};
-use kv_core::wire::{ClientReply, ClientRequest};
+use kv_router::{Answer, Call, CallError, TxnHandle, TxnOptions};
 use kv_task::{CallResult, Host as _, Shared, Store as _, answer, race};
+use kv_types::id::Timestamp;
+use kv_types::op::{Value, WriteOp};
+use kv_types::time::Instant;
+use kv_types::txn::{AbortReason, Age};
+use kv_types::wire::{ClientReply, ClientRequest};
 
 use crate::engine::{Boot, Completion, ProcessId, Rng, Violation};
 use crate::kv::clients::caller::Caller;

@@ -5,10 +5,10 @@
 
 use std::time::Duration;
 
-use kv_core::client::Call;
-use kv_core::level::FormatLevel;
-use kv_core::wire::{AdminRequest, Levels, MemberLevel};
+use kv_router::Call;
 use kv_task::{Store as _, answer};
+use kv_types::level::FormatLevel;
+use kv_types::wire::{AdminRequest, Levels, MemberLevel};
 
 use crate::engine::Boot;
 use crate::kv::clients::caller::Caller;

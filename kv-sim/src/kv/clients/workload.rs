@@ -8,10 +8,10 @@ use std::any::Any;
 use std::collections::BTreeMap;
 use std::fmt::Debug;
 
-use kv_core::eventual::Cell;
-use kv_core::id::Timestamp;
 use kv_core::node::Event;
-use kv_core::op::{Found, Key};
+use kv_types::eventual::Cell;
+use kv_types::id::Timestamp;
+use kv_types::op::{Found, Key};
 
 use crate::engine::{Boot, Check, FaultKind, Measures, Operations, ProcessId};
 use crate::kv::checks::timeline::Timeline;
@@ -91,7 +91,7 @@ pub(crate) trait History: Debug + Send + Sync {
     fn on_node_event(&mut self, _server: ProcessId, _event: &Event) {}
 
     /// Records that an operator removes a node even if it is unreachable.
-    fn on_forced_removal(&mut self, _node: kv_core::id::NodeId) {}
+    fn on_forced_removal(&mut self, _node: kv_types::id::NodeId) {}
 
     /// Records the last timestamp that a server has issued, after each of its steps.
     fn on_issued(&mut self, _now: u64, _last: Timestamp) {}

@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
-use kv_core::id::Timestamp;
+use kv_types::id::Timestamp;
 
 use crate::engine::{ProcessId, Violation};
 use crate::kv::cluster::wall_clocks::true_time;

@@ -6,16 +6,16 @@
 use std::collections::BTreeSet;
 use std::ops::Range;
 
-use kv_core::client::{Answer, CallError};
-use kv_core::id::Incarnation;
 use kv_core::node::Event;
-use kv_core::op::WriteResult;
-use kv_core::wire::Refusal;
+use kv_router::{Answer, CallError};
 use kv_storage::ASIDE_PREFIX;
 use kv_storage::engine::TREE_FOLDER;
 use kv_storage::lsm::{self, TreeOptions};
 use kv_storage::mutants::Mutants;
 use kv_storage::vfs::{SimDisk, Vfs};
+use kv_types::id::Incarnation;
+use kv_types::op::WriteResult;
+use kv_types::wire::Refusal;
 
 use crate::engine::{Check, Draw, ProcessId, Rng};
 use crate::scenario::Memory;

@@ -6,10 +6,10 @@
 
 use std::sync::{Arc, OnceLock};
 
-use kv_core::client::ClusterPin;
-use kv_core::id::ClusterId;
 use kv_core::tables::SortedMap;
-use kv_core::wire::{self, Frame};
+use kv_router::ClusterPin;
+use kv_types::id::ClusterId;
+use kv_types::wire::{self, Frame};
 
 use crate::engine::ProcessId;
 

@@ -7,7 +7,7 @@ use std::mem;
 use std::time::Duration;
 
 use kv_core::node::Arrival;
-use kv_core::time::Instant;
+use kv_types::time::Instant;
 
 /// The arrivals since the last step.
 #[derive(Debug)]

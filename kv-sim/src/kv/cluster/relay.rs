@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use kv_core::wire::{self, Frame};
+use kv_types::wire::{self, Frame};
 
 use crate::engine::{Input, Outbox, ProcessId};
 use crate::kv::note::Note;

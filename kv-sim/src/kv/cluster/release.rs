@@ -11,8 +11,8 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use kv_core::level::FormatLevel;
-use kv_core::rng::Rng;
+use kv_types::level::FormatLevel;
+use kv_types::rng::Rng;
 
 use crate::engine::{Boot, ProcessId};
 use crate::scenario::Scenario;

@@ -4,8 +4,8 @@
 //! again with a report of the damage, and another node continues in the same process: it keeps the
 //! clock, and waiting clients are told.
 
-use kv_core::storage::StorageDamage;
-use kv_core::time::Instant;
+use kv_types::storage::StorageDamage;
+use kv_types::time::Instant;
 
 use crate::engine::{Input, Machine, Outbox};
 use crate::kv::cluster::replica::Replica;

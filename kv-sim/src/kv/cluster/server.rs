@@ -16,20 +16,18 @@ use std::sync::atomic::AtomicI64;
 use std::time::Duration;
 
 use bytes::Bytes;
-use kv_core::client::{
-    Answer, Call, CallError, CallId, Router, RouterConfig, RouterInput, RouterOutput,
-};
-use kv_core::cluster::{Identity, MetaError};
-use kv_core::id::{Address, ClusterId, Incarnation, NodeId};
-use kv_core::level::FormatLevel;
 use kv_core::node::{Arrival, LeaseConfig, Node, NodeConfig, Start};
-use kv_core::storage::{Recovered, StorageDamage};
 use kv_core::tables::SortedMap;
-use kv_core::time::Instant;
-use kv_core::wire::{self, Added, ClientReply, Frame, Refusal, ReplyFrame};
+use kv_router::{Answer, Call, CallError, CallId, Router, RouterConfig, RouterInput, RouterOutput};
 use kv_storage::mutants::Mutants;
 use kv_storage::vfs::{SimDisk, Vfs as _};
 use kv_storage::{OpenOptions, Opened};
+use kv_types::cluster::{Identity, MetaError};
+use kv_types::id::{Address, ClusterId, Incarnation, NodeId};
+use kv_types::level::FormatLevel;
+use kv_types::storage::{Recovered, StorageDamage};
+use kv_types::time::Instant;
+use kv_types::wire::{self, Added, ClientReply, Frame, Refusal, ReplyFrame};
 
 use crate::engine::{Input, Io, IoToken, Kind, Machine, Outbox, ProcessId, fork_seed};
 use crate::kv::checks::admission::Admission;

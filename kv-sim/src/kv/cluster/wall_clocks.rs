@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Duration;
 
-use kv_core::id::Timestamp;
-use kv_core::time::Instant;
+use kv_types::id::Timestamp;
+use kv_types::time::Instant;
 
 use crate::engine::{Boot, FaultKind, FaultSpec, ProcessId};
 use crate::kv::cluster::calendar::Calendar;

@@ -7,9 +7,9 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::mem;
 
-use kv_core::cluster::Identity;
-use kv_core::id::{LogId, ShardId};
-use kv_core::storage::{Append, StorageRequest, WRITE_BYTES_MAX};
+use kv_types::cluster::Identity;
+use kv_types::id::{LogId, ShardId};
+use kv_types::storage::{Append, StorageRequest, WRITE_BYTES_MAX};
 
 /// Bytes that a step of the engine writes, for its simulated time.
 const STEP_BYTES: usize = 16 * 1024;

@@ -7,14 +7,14 @@ use std::any::Any;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use kv_core::client::{Call, CallError};
-use kv_core::id::Timestamp;
-use kv_core::keyspace::{HOLD_MS, Hold, KeyspaceChange};
-use kv_core::op::{Direction, Found, Key, KeyRange, Page, PageLimit, Row, Value};
-use kv_core::time::Instant;
-use kv_core::txn::{Age, TxnWrite};
-use kv_core::values::{Head, Output};
+use kv_router::{Call, CallError};
 use kv_task::{CallResult, Store as _, answer};
+use kv_types::id::Timestamp;
+use kv_types::keyspace::{HOLD_MS, Hold, KeyspaceChange};
+use kv_types::op::{Direction, Found, Key, KeyRange, Page, PageLimit, Row, Value};
+use kv_types::time::Instant;
+use kv_types::txn::{Age, TxnWrite};
+use kv_types::values::{Head, Output};
 
 use crate::engine::{Boot, Check, Draw, Operations};
 use crate::kv::checks::timeline::Timeline;

@@ -8,7 +8,7 @@ use std::any::Any;
 use std::collections::BTreeMap;
 
 use kv_check::Workload as Model;
-use kv_core::op::{Found, Key};
+use kv_types::op::{Found, Key};
 
 use crate::engine::{Check, Draw};
 use crate::kv::clients::client::Share;

@@ -8,17 +8,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use kv_core::client::{Answer, Call, CallError};
-use kv_core::eventual::{Action, Subject};
-use kv_core::id::KeyspaceId;
-use kv_core::index::{Build, INDEXES_MAX, SchemaChange, Shape, Source};
-use kv_core::keyspace::{KeyspaceChange, Setting};
-use kv_core::op::{Key, Value};
-use kv_core::txn::{Age, TxnWrite};
-use kv_core::values::{
+use kv_router::{Answer, Call, CallError};
+use kv_task::{Store as _, StoreError as _, join_all};
+use kv_types::eventual::{Action, Subject};
+use kv_types::id::KeyspaceId;
+use kv_types::index::{Build, INDEXES_MAX, SchemaChange, Shape, Source};
+use kv_types::keyspace::{KeyspaceChange, Setting};
+use kv_types::op::{Key, Value};
+use kv_types::txn::{Age, TxnWrite};
+use kv_types::values::{
     End, ErrorKind, Expiry, HashOp, KeyOp, Lifetime, ListOp, Only, Op, StringOp, When,
 };
-use kv_task::{Store as _, StoreError as _, join_all};
 
 use super::tasks::{self, Proof, Recorder, Store};
 use crate::engine::{Boot, Draw as _, FaultKind, FaultSpec, Rng};

@@ -8,14 +8,16 @@ use std::sync::Mutex;
 use std::time::Duration;
 
 use bytes::Bytes;
-use kv_core::client::{Answer, Call, CallError};
-use kv_core::feed::{Change, Feed, Operation};
-use kv_core::id::{KeyspaceId, Timestamp};
-use kv_core::op::{Direction, Key, KeyRange, PageLimit, Value, WriteOp, WriteResult};
-use kv_core::txn::{Age, TxnWrite};
-use kv_core::values::{ErrorKind, Expiry, HashOp, Head, KeyOp, Lifetime, Only, Op, StringOp, When};
+use kv_router::{Answer, Call, CallError};
 use kv_task::{Store as _, StoreError as _, race};
-use kv_watch::{Commit, Cursor, Event, ScopedCursor, Start, Subject, Watch};
+use kv_types::feed::{Change, Feed, Operation};
+use kv_types::id::{KeyspaceId, Timestamp};
+use kv_types::op::{Direction, Key, KeyRange, PageLimit, Value, WriteOp, WriteResult};
+use kv_types::txn::{Age, TxnWrite};
+use kv_types::values::{
+    ErrorKind, Expiry, HashOp, Head, KeyOp, Lifetime, Only, Op, StringOp, When,
+};
+use kv_watch::{Commit, Cursor, Event, Start, Subject, Watch};
 
 use super::tasks::{self, Proof, Recorder, Store};
 use crate::engine::{Boot, Draw as _, Rng};
@@ -232,19 +234,12 @@ impl Program {
                 Err(error) => break error,
             }
             if rng.chance(30_000) {
-                let is_scoped: bool = copy.cursor.version.millis().is_multiple_of(2);
-                let text: String = if is_scoped {
-                    watch.scoped(copy.cursor).to_string()
-                } else {
-                    copy.cursor.to_string()
-                };
+                let text: String = copy.cursor.to_string();
                 drop(watch);
                 let away_ms: u64 = if rng.chance(100_000) { 2 * RETENTION_MS } else { 1_000 };
                 self.store.sleep(Duration::from_millis(rng.below(away_ms))).await;
-                let stored: ScopedCursor = text.parse().expect("it is a cursor");
-                if is_scoped {
-                    self.resume_elsewhere(stored).await;
-                }
+                let stored: Cursor = text.parse().expect("it is a cursor");
+                self.resume_elsewhere(stored).await;
                 match begin(Start::Resume(stored)).await {
                     Ok(resumed) => watch = resumed,
                     Err(error) => break error,
@@ -269,7 +264,7 @@ impl Program {
     }
 
     /// A watch of more keys must reject the cursor, or it would miss their earlier changes.
-    async fn resume_elsewhere(&self, cursor: ScopedCursor) {
+    async fn resume_elsewhere(&self, cursor: Cursor) {
         let watch = Watch::begin(
             self.store.clone(),
             KeyspaceId::DEFAULT,

@@ -6,7 +6,7 @@
 use std::any::Any;
 use std::collections::{BTreeMap, BTreeSet};
 
-use kv_core::op::Key;
+use kv_types::op::Key;
 
 use crate::engine::Check;
 use crate::kv::checks::timeline::Timeline;

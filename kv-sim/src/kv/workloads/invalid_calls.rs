@@ -2,19 +2,19 @@
 //!
 //! Each call must be rejected, must not crash a node, and must leave the client's key unchanged.
 
-use kv_core::client::{Answer, Call, CallError, Freshness, TxnOp};
-use kv_core::eventual::{Action, Subject};
-use kv_core::feed::{Position, Question};
-use kv_core::id::{Address, Incarnation, KeyspaceId, NodeId, ShardId, Timestamp};
-use kv_core::keyspace::{KeyspaceChange, Setting};
-use kv_core::level::FormatLevel;
-use kv_core::machine::plan::Change;
-use kv_core::op::{Direction, KEY_BYTES_MAX, Key, KeyRange, PageLimit, Value, WriteOp};
-use kv_core::read::{BATCH_KEYS_MAX, Inspection};
-use kv_core::txn::{Age, TxnWrite};
-use kv_core::values::{KeyOp, Op};
-use kv_core::wire::AdminRequest;
+use kv_router::{Answer, Call, CallError, Freshness, TxnOp};
 use kv_task::{CallResult, Store as _, answer};
+use kv_types::eventual::{Action, Subject};
+use kv_types::feed::{Position, Question};
+use kv_types::id::{Address, Incarnation, KeyspaceId, NodeId, ShardId, Timestamp};
+use kv_types::keyspace::{KeyspaceChange, Setting};
+use kv_types::level::FormatLevel;
+use kv_types::op::{Direction, KEY_BYTES_MAX, Key, KeyRange, PageLimit, Value, WriteOp};
+use kv_types::plan::Change;
+use kv_types::read::{BATCH_KEYS_MAX, Inspection};
+use kv_types::txn::{Age, TxnWrite};
+use kv_types::values::{KeyOp, Op};
+use kv_types::wire::AdminRequest;
 
 use crate::engine::{Boot, Draw as _, ProcessId, Rng};
 use crate::kv::clients::caller::Caller;

@@ -6,12 +6,12 @@
 use std::fmt::Debug;
 
 use bytes::Bytes;
-use kv_core::client::{Answer, Call, CallError, TxnOp};
-use kv_core::id::Timestamp;
-use kv_core::op::{Direction, Key, KeyRange, PageLimit, Value};
-use kv_core::txn::Age;
-use kv_core::values::{Expiry, Head, KeyOp, Lifetime, Only, Op, Output, StringOp, When};
+use kv_router::{Answer, Call, CallError, TxnOp};
 use kv_task::{Store as _, answer};
+use kv_types::id::Timestamp;
+use kv_types::op::{Direction, Key, KeyRange, PageLimit, Value};
+use kv_types::txn::Age;
+use kv_types::values::{Expiry, Head, KeyOp, Lifetime, Only, Op, Output, StringOp, When};
 
 use super::tasks::{self, Proof, Recorder, Store};
 use crate::engine::{Boot, Draw as _, Rng};

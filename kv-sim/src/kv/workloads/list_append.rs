@@ -6,7 +6,7 @@
 //! list gets no more elements, because a client locks and reads a list before it appends.
 
 use kv_check::Workload as Model;
-use kv_core::op::{Found, Key};
+use kv_types::op::{Found, Key};
 
 use crate::engine::Draw;
 use crate::kv::clients::client::Share;

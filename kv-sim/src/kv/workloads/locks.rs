@@ -9,13 +9,13 @@ use std::pin::Pin;
 use std::time::Duration;
 
 use bytes::Bytes;
-use kv_core::client::{Answer, Call, CallError, TxnHandle, TxnOp};
-use kv_core::id::Timestamp;
-use kv_core::lease::{self, LeaseId};
-use kv_core::op::{Found, Key, KeyRange, PageLimit, Value, WriteOp};
-use kv_core::txn::Age;
-use kv_core::values::ErrorKind;
+use kv_router::{Answer, Call, CallError, TxnHandle, TxnOp};
 use kv_task::{Store as _, StoreError as _, join_all, race};
+use kv_types::id::Timestamp;
+use kv_types::lease::{self, LeaseId};
+use kv_types::op::{Found, Key, KeyRange, PageLimit, Value, WriteOp};
+use kv_types::txn::Age;
+use kv_types::values::ErrorKind;
 use kv_watch::{Leases, Place};
 
 use super::tasks::{self, Event, Proof, Recorder, Store};

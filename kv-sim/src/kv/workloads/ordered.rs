@@ -4,7 +4,7 @@
 use std::any::Any;
 use std::collections::BTreeSet;
 
-use kv_core::op::Key;
+use kv_types::op::Key;
 
 use crate::engine::{Check, Draw};
 use crate::kv::checks::timeline::Timeline;

@@ -12,11 +12,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
-use kv_core::client::{Answer, Call, CallError};
-use kv_core::op::{Found, Key, Value, WriteOp, WriteResult};
-use kv_core::time::Instant;
-use kv_core::wire::Priority;
+use kv_router::{Answer, Call, CallError};
 use kv_task::{Host as _, Store as _};
+use kv_types::op::{Found, Key, Value, WriteOp, WriteResult};
+use kv_types::time::Instant;
+use kv_types::wire::Priority;
 
 use crate::engine::{Boot, Check, Draw, Operations, Rng};
 use crate::kv::checks::timeline::Timeline;

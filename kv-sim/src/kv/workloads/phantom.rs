@@ -8,7 +8,7 @@
 //!
 //! After a while each group is replaced by a new one.
 
-use kv_core::op::Key;
+use kv_types::op::Key;
 
 use crate::engine::Draw;
 use crate::kv::clients::client::Share;

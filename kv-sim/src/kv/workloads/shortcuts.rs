@@ -6,14 +6,14 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use kv_core::client::{Call, CallError};
-use kv_core::id::{KeyspaceId, ShardId, Timestamp};
-use kv_core::op::{Direction, Found, Key, KeyRange, Page, PageLimit, Value};
-use kv_core::read::{Inspection, Lookup, Lookups};
-use kv_core::ring;
-use kv_core::txn::{Age, TxnWrite};
-use kv_core::values::{Expiry, Lifetime, Only, Op, Output, StringOp};
+use kv_router::{Call, CallError};
 use kv_task::{Store as _, answer, join_all};
+use kv_types::id::{KeyspaceId, ShardId, Timestamp};
+use kv_types::op::{Direction, Found, Key, KeyRange, Page, PageLimit, Value};
+use kv_types::read::{Inspection, Lookup, Lookups};
+use kv_types::ring;
+use kv_types::txn::{Age, TxnWrite};
+use kv_types::values::{Expiry, Lifetime, Only, Op, Output, StringOp};
 
 use super::tasks::{self, Proof, Recorder, Store};
 use crate::engine::{Boot, Draw as _, Rng};

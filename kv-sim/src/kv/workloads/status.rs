@@ -5,13 +5,13 @@
 
 use std::time::Duration;
 
-use kv_core::client::{Answer, Call, CallError};
-use kv_core::cluster::ClusterMap;
-use kv_core::id::NodeId;
-use kv_core::machine::plan::Change;
 use kv_core::observe::{Finding, Health, Overview, Severity, Sighting, Sightings, Topic};
-use kv_core::wire::{AdminReply, AdminRequest};
+use kv_router::{Answer, Call, CallError};
 use kv_task::{Store as _, answer};
+use kv_types::cluster::ClusterMap;
+use kv_types::id::NodeId;
+use kv_types::plan::Change;
+use kv_types::wire::{AdminReply, AdminRequest};
 
 use crate::engine::{Boot, Draw as _, Rng};
 use crate::kv::clients::caller::Caller;

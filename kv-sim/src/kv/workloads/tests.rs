@@ -3,10 +3,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use kv_core::client::TxnOp;
-use kv_core::id::Timestamp;
-use kv_core::op::{Found, Key, Page, Row, Value};
-use kv_core::ring;
+use kv_router::TxnOp;
+use kv_types::id::Timestamp;
+use kv_types::op::{Found, Key, Page, Row, Value};
+use kv_types::ring;
 
 use super::bank::Bank;
 use super::hot_keys::HotKeys;

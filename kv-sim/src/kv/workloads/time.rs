@@ -5,15 +5,15 @@
 
 use std::time::Duration;
 
-use kv_core::client::{Call, CallError};
-use kv_core::cluster_time::{ClusterTime, LAG_WARNING};
-use kv_core::feed::Feed;
-use kv_core::id::{KeyspaceId, Timestamp};
-use kv_core::lease::LeaseId;
-use kv_core::op::{Key, Value, WriteOp};
-use kv_core::values::{Expiry, KeyOp, Lifetime, Only, Op, Output, StringOp};
-use kv_core::wire::AdminRequest;
+use kv_router::{Call, CallError};
 use kv_task::{Store as _, StoreError as _, answer, catalog, race};
+use kv_types::cluster_time::{ClusterTime, LAG_WARNING};
+use kv_types::feed::Feed;
+use kv_types::id::{KeyspaceId, Timestamp};
+use kv_types::lease::LeaseId;
+use kv_types::op::{Key, Value, WriteOp};
+use kv_types::values::{Expiry, KeyOp, Lifetime, Only, Op, Output, StringOp};
+use kv_types::wire::AdminRequest;
 use kv_watch::{Event, Leases, Start, Subject, Watch};
 
 use crate::engine::{Boot, Draw as _, FaultKind, Rng};

@@ -6,13 +6,13 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use kv_core::client::{Answer, Call, CallError, Freshness};
-use kv_core::cluster::{ClusterMap, Member, ShardEntry};
-use kv_core::id::NodeId;
-use kv_core::op::Key;
-use kv_core::wire::AdminRequest;
-use kv_core::zones::ZoneChange;
+use kv_router::{Answer, Call, CallError, Freshness};
 use kv_task::{Store as _, answer};
+use kv_types::cluster::{ClusterMap, Member, ShardEntry};
+use kv_types::id::NodeId;
+use kv_types::op::Key;
+use kv_types::wire::AdminRequest;
+use kv_types::zones::ZoneChange;
 
 use crate::engine::{Boot, Draw as _, MemberChange, ProcessId, Rng};
 use crate::kv::clients::caller::Caller;

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use kv_router::{Answer, CallError, TxnHandle, TxnOp};
 use kv_types::codec;
 use kv_types::id::Timestamp;
-use kv_types::machine::Fetched;
+use kv_types::read::Fetched;
 use kv_types::txn::{AbortReason, Grant};
 use kv_types::values::{Datum, Done, Kind, Lifetime, Moment, Only, Op, Output, StringOp, Trial};
 use kv_types::wire::{ClientReply, TxnReply, TxnRequest};

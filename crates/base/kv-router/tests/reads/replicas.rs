@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use kv_router::{Answer, Call, Level};
+use kv_router::{Answer, Call, Freshness};
 use kv_types::id::{ClusterId, Timestamp};
 use kv_types::op::{Found, Key, Value};
 use kv_types::ring;
@@ -16,7 +16,7 @@ fn key() -> Key {
     Key::new("k")
 }
 
-fn get(level: Level) -> Call {
+fn get(level: Freshness) -> Call {
     Call::GetReplica { key: key(), level }
 }
 
@@ -43,7 +43,7 @@ fn replica_that_refuses_or_is_silent_is_avoided_and_the_leader_is_asked_in_the_e
     let mut harness = Harness::for_reads(3);
     let mut firsts = BTreeSet::new();
     for round in 0..20 {
-        let call = harness.call(get(Level::Sequential));
+        let call = harness.call(get(Freshness::Sequential));
         let mut last = None;
         for attempt in 0..4 {
             let sent = harness.only();
@@ -78,15 +78,15 @@ fn session_names_the_last_timestamp_that_it_has_seen() {
         let sent = harness.only();
         harness.reply(&sent, reply);
         assert!(harness.result(id).is_ok());
-        harness.call(get(Level::Sequential));
+        harness.call(get(Freshness::Sequential));
         let sent = harness.only();
         assert_eq!(level(&sent), ReadLevel::Sequential { after: Timestamp(token) });
         harness.reply(&sent, read(token));
     };
     let found = Found { version: Timestamp(7), value: Value::string("v") };
     expect(Call::Get { key: key() }, ClientReply::Read(Some(found.clone())), 7);
-    expect(get(Level::Stale { max_age: Duration::from_millis(1_500) }), read(9), 9);
-    expect(get(Level::Stale { max_age: Duration::ZERO }), read(8), 9);
+    expect(get(Freshness::Stale { max_age: Duration::from_millis(1_500) }), read(9), 9);
+    expect(get(Freshness::Stale { max_age: Duration::ZERO }), read(8), 9);
     expect(Call::GetAt { key: key(), at: AT }, ClientReply::Read(Some(found)), AT.0);
     assert_eq!(harness.router.session_token(), Some(AT));
     harness.router.join_session(Timestamp(60));
@@ -102,7 +102,7 @@ fn age_is_told_in_milliseconds() {
         (Duration::from_secs(5), 5_000),
         (Duration::MAX, u32::MAX),
     ] {
-        harness.call(get(Level::Stale { max_age }));
+        harness.call(get(Freshness::Stale { max_age }));
         let sent = harness.only();
         assert_eq!(level(&sent), ReadLevel::Stale { max_age_ms });
         harness.reply(&sent, read(1));
@@ -116,7 +116,7 @@ fn session_that_saw_nothing_takes_a_timestamp_first() {
     harness.call(Call::Get { key: key() });
     let sent = harness.only();
     harness.reply(&sent, ClientReply::Read(None));
-    harness.call(get(Level::Sequential));
+    harness.call(get(Freshness::Sequential));
     let early = harness.only();
     assert_eq!(early.body, ClientRequest::Timestamp);
     // It sees nothing once more, when the timestamp may have been issued.
@@ -136,7 +136,7 @@ fn session_that_saw_nothing_takes_a_timestamp_first() {
 #[test]
 fn session_begins_anew_with_another_cluster() {
     let mut harness = Harness::for_reads(3);
-    harness.call(get(Level::Sequential));
+    harness.call(get(Freshness::Sequential));
     let sent = harness.only();
     harness.reply(&sent, read(90));
     assert_eq!(harness.router.session_token(), Some(Timestamp(90)));

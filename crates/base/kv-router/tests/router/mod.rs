@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use kv_router::{Answer, Call, CallError, Router, RouterConfig, RouterInput, RouterOutput};
 use kv_types::id::{Address, ClusterId, Incarnation, NodeId, RequestId, ShardId, Timestamp};
-use kv_types::machine::plan::Change;
 use kv_types::op::{Key, Value, WriteOp, WriteResult};
+use kv_types::plan::Change;
 use kv_types::storage::StorageDamage;
 use kv_types::time::Instant;
 use kv_types::txn::AbortReason;
@@ -629,7 +629,7 @@ fn session_ends_before_later_results_displace_that_of_a_stuck_write() {
             break sent;
         }
         later += 1;
-        assert!(later < kv_types::machine::RESULTS_PER_SESSION_MAX);
+        assert!(later < kv_types::id::RESULTS_PER_SESSION_MAX);
         harness.reply(&sent, written());
         assert!(harness.done().is_ok());
     };

@@ -170,9 +170,6 @@ impl ClosedEngine {
 }
 
 impl Engine {
-    /// Does nothing. Programs of an earlier release call it.
-    pub fn prefetch<'a>(&self, _requests: impl Iterator<Item = &'a StorageRequest> + Clone) {}
-
     /// Opens the applied state below the root of `vfs`, or begins an empty one.
     ///
     /// # Errors

@@ -1,14 +1,14 @@
 //! Snapshots that are sent to other nodes.
 //!
 //! A snapshot pins a view of the tree and a copy of the machine at the moment when it is opened,
-//! and is then read chunk by chunk ([`kv_types::machine::SnapshotChunk`]) while applying goes on. If
+//! and is then read chunk by chunk ([`kv_types::wire::snapshot::SnapshotChunk`]) while applying goes on. If
 //! a transaction had prepared earlier, later writes may have an older version than existing ones,
 //! so versions cannot separate the two. Therefore the memtable is sealed first, and the view covers
 //! sealed data only.
 //!
 //! All versions that can still be read here are sent, so that the receiver answers for the past
 //! like the sender. Of a key that was overwritten very often only the newest versions are sent
-//! ([`HISTORY_BYTES_MAX`](kv_types::machine::HISTORY_BYTES_MAX)), and the receiver refuses reads
+//! ([`HISTORY_BYTES_MAX`](kv_types::wire::snapshot::HISTORY_BYTES_MAX)), and the receiver refuses reads
 //! that are older than these.
 //!
 //! A view takes memory and disk space: it pins the memtables that wait for their flush, and the
@@ -19,8 +19,9 @@
 //! [`SEALED_MAX`] memtables while the flushes lag behind. A further snapshot is closed at once.
 
 use kv_types::id::{LogId, ShardId, Timestamp};
-use kv_types::machine::{History, LocalShardId, RowsBuilder, SnapshotChunk};
+use kv_types::machine::LocalShardId;
 use kv_types::storage::{SnapshotId, StorageReply};
+use kv_types::wire::snapshot::{History, RowsBuilder, SnapshotChunk};
 
 use super::Engine;
 use crate::lsm::{ReadView, TreeError, Visit, Watermarks};

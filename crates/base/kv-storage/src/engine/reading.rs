@@ -6,11 +6,9 @@
 
 use kv_types::id::{LogIndex, ShardId, Timestamp};
 use kv_types::index::Select;
-use kv_types::machine::{
-    self, Answer, LocalShardId, Newest, Query, ReadView, StoredKey, StoredPage, decode_value,
-};
+use kv_types::machine::{self, LocalShardId, Query, ReadView, StoredKey, StoredPage, decode_value};
 use kv_types::op::{Found, Key, KeyRange, PageLimit, Value};
-use kv_types::read::{Lookup, Lookups};
+use kv_types::read::{Answer, Lookup, Lookups, Newest};
 use kv_types::storage::{Read, ReadError, StorageDamage, StorageReply};
 use kv_types::values::Datum;
 

@@ -18,11 +18,11 @@
 //! one memtable.
 
 use kv_types::id::{ShardId, Timestamp};
-use kv_types::machine::{
-    ChunkContent, ChunkRefusal, LocalShardId, MACHINE_BYTES_MAX, Machine, SnapshotChunk,
-    SnapshotRow, StoredKey, decode_value,
-};
+use kv_types::machine::{LocalShardId, Machine, StoredKey, decode_value};
 use kv_types::storage::{InstalledState, SnapshotId, StorageReply};
+use kv_types::wire::snapshot::{
+    ChunkContent, ChunkRefusal, MACHINE_BYTES_MAX, SnapshotChunk, SnapshotRow,
+};
 
 use super::Engine;
 use super::stored::{Shard, State};

@@ -11,8 +11,9 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use kv_types::id::{KeyspaceId, LogIndex, RequestHandle, RequestId, SessionId, Timestamp};
-use kv_types::machine::{Answer, Command, Query};
+use kv_types::machine::{Command, Query};
 use kv_types::op::{Expect, Found, Key, KeyRange, PageLimit, Value, WriteOp, WriteResult};
+use kv_types::read::Answer;
 use kv_types::rng::Rng;
 use kv_types::storage::{Outcome, Read, ReadError};
 use kv_types::values::{Op, StringOp};

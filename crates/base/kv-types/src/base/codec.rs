@@ -48,7 +48,7 @@ impl CodecError {
         enum Probe {
             Only,
         }
-        // serde has no type for this error, and released clients match on our variants. Comparing with an error
+        // serde has no type for this error. Comparing with an error
         // provoked here works with whichever version of serde an application has locked.
         let (Self::Malformed(reason), Err(Self::Malformed(provoked))) =
             (self, decode::<Probe>(&[1]))

@@ -1,4 +1,4 @@
-//! The requests of the etcd API to the shard that holds its keys, and their results. Since format version 4.
+//! The requests of the etcd API to the shard that holds its keys, and their results.
 //!
 //! A write is one log entry, whose comparisons are evaluated when it is applied, so writes cannot conflict. Sorting,
 //! responses and watch streams are left to the frontend. All keys here are stored keys, which begin with [`TAG`].

@@ -146,7 +146,7 @@ pub enum WriteOp {
         /// Its new value.
         value: Value,
     },
-    /// Runs a typed operation. Since level 1.
+    /// Runs a typed operation.
     Update {
         /// The key.
         key: Key,
@@ -156,7 +156,7 @@ pub enum WriteOp {
     /// Writes a key of the etcd API and maintains its [header](crate::revision::Header). The result is a
     /// [`WriteResult::Done`], which has the timestamp even if nothing was changed. Its `Ints` say
     /// whether the expectation
-    /// held and whether the key existed. Since level 3.
+    /// held and whether the key existed.
     Revise {
         /// The key.
         key: Key,
@@ -166,7 +166,7 @@ pub enum WriteOp {
         value: Option<Value>,
     },
     /// A request of the etcd API, which may write any of its keys. The result is a [`WriteResult::Done`], whose
-    /// `Bytes` are an encoded `Result` of [`etcd::Applied`] and [`etcd::Failure`]. Since level 4.
+    /// `Bytes` are an encoded `Result` of [`etcd::Applied`] and [`etcd::Failure`].
     Etcd {
         /// The key [`etcd::TAG`], which names the keyspace and the shard.
         key: Key,
@@ -232,6 +232,6 @@ pub enum WriteResult {
         /// The key's version afterwards; none if it does not exist.
         version: Option<Timestamp>,
     },
-    /// An update ran, or a write of any kind has failed and changed nothing. Since level 1.
+    /// An update ran, or a write of any kind has failed and changed nothing.
     Done(Box<Done>),
 }

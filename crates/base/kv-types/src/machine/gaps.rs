@@ -1,4 +1,4 @@
-//! The periods in which a shard has written nothing, which retention does not count. Since level 4.
+//! The periods in which a shard has written nothing, which retention does not count.
 //!
 //! Cluster time skips an outage. If that counted, the first write afterwards would end every snapshot, change feed
 //! cursor and hold at once, before their owners had a chance to come back. A shard finds the gaps in its own log, so no

@@ -77,9 +77,6 @@ pub use stored::{
 pub use transactions::Transactions;
 pub use view::{ReadView, StoredPage, VersionedWrite, WriteBatch, joined};
 
-// Defined in lower layers; these paths are part of the public API.
-pub use crate::id::RESULTS_PER_SESSION_MAX;
-pub use crate::read::{Answer, Fetch, Fetched, LocalAnswer, Need, Newest, Run};
 pub use crate::topology::plan;
 pub use crate::wire::snapshot::{
     CHUNK_BYTES_MAX, ChunkContent, ChunkRefusal, HISTORY_BYTES_MAX, History, MACHINE_BYTES_MAX,
@@ -95,6 +92,7 @@ use crate::id::{KeyspaceId, LogId, SessionId, Timestamp};
 use crate::keyspace::Setting;
 use crate::level::FormatLevel;
 use crate::op::Key;
+use crate::read::Answer;
 use crate::storage::entry::Entry;
 use crate::storage::outcome::Outcome;
 use crate::txn::{Decided, Prepared, TxnId};
@@ -174,8 +172,6 @@ const HASHED_BYTES_USUAL: usize = 1_024;
 
 /// Number of the last variant of [`StoredPart`] in its encoding.
 const LAST_PART: u8 = 13;
-
-impl crate::tables::Prefetch for Machine {}
 
 impl Machine {
     /// The machine before the first entry.

@@ -42,7 +42,7 @@ pub(super) enum Remembered {
         /// The decision.
         outcome: TxnOutcome,
     },
-    /// A write ran at this timestamp, and its result is a row. Since level 1.
+    /// A write ran at this timestamp, and its result is a row.
     InRow(Timestamp),
 }
 

@@ -8,8 +8,8 @@
 //! goes on a line of its own, never into an expression. Steps of more than one call are in the
 //! files named `planted.rs`.
 //!
-//! A layer declares new mutants in its own crate with `declare_mutants!`, so that adding one does not rebuild kv-types
-//! and everything above it. Its older mutants stay in [`Mutant`], whose variants are part of a released API.
+//! A layer declares its mutants in its own crate with `declare_mutants!`, so that adding one does not rebuild kv-types
+//! and everything above it.
 
 /// The place of a planted bug. Without the feature `mutants` nothing of it is compiled.
 ///

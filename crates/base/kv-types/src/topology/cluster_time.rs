@@ -1,4 +1,4 @@
-//! The replicated record of how cluster time relates to wall time. Since level 4.
+//! The replicated record of how cluster time relates to wall time.
 //!
 //! Cluster time is the physical part of timestamps, and TTLs expire by it. It stands still during an outage. A *step*
 //! skips that time before the first timestamp after it is issued, so that users see wall time.

@@ -24,7 +24,7 @@ pub mod meeting;
 mod peer;
 mod refusal;
 mod sharing;
-pub(crate) mod snapshot;
+pub mod snapshot;
 mod txn_step;
 mod unknown;
 

@@ -89,7 +89,7 @@ fn replacement(items: Vec<Item>, end: Option<Expiry>) -> Vec<Op> {
 async fn contents(cx: &mut Cx, key: &Key, kind: Kind, target: KeyspaceId) -> Result<Vec<Op>> {
     let end: Option<u64> = cx.int(key, Op::Key(KeyOp::ExpiresAt)).await?.try_into().ok();
     let mut ops = replacement(items(cx, key, kind).await?, end.map(Expiry::At));
-    planted!(CopyTakesDefaultTtl, return Ok(ops));
+    planted!(Mutant::CopyTakesDefaultTtl, return Ok(ops));
     if end.is_none() && target != KeyspaceId::DEFAULT {
         ops.extend(KEEP_PERSISTENT);
     }

@@ -18,6 +18,7 @@ use crate::args::Args;
 use crate::changes::{self, DATABASE_COUNT};
 use crate::context::Cx;
 use crate::error::{Result, ensure};
+use crate::mutants::Mutant;
 use crate::resp::Reply;
 use crate::state::Database;
 use crate::upkeep::Upkeep;
@@ -45,7 +46,7 @@ pub(crate) async fn keyspace(cx: &Cx, name: &str, may_be_old: bool) -> Result<Ke
     if all.named(name).is_err() {
         let mut may_inherit =
             all.named(kv_types::lease::KEYSPACE).is_ok() && !SYSTEM_NAMES.contains(&name);
-        kv_types::planted!(SelectSkipsVacate, may_inherit = false);
+        kv_types::planted!(Mutant::SelectSkipsVacate, may_inherit = false);
         if may_inherit {
             // A failure fails the command, because a Redis client has no way to be warned.
             let timeout = cx.shared.with(|state| state.config.timeout);

@@ -1,6 +1,5 @@
 //! Lists, and the pops from the first of several keys, which sorted sets have too.
 
-use kv_types::mutants::{self, Mutant};
 use kv_types::op::Key;
 use kv_types::values::{End, ErrorKind, Kind, ListOp, Op, Output, SortedOp};
 
@@ -8,6 +7,7 @@ use crate::args::Args;
 use crate::blocking::{self, timeout_of};
 use crate::context::{Attempt, Cx};
 use crate::error::{Result, Wait, command_error, ensure, syntax};
+use crate::mutants::Mutant;
 use crate::pages::FEW_ELEMENTS;
 use crate::resp::Reply;
 use crate::results::Contents as _;
@@ -172,7 +172,7 @@ pub(super) async fn lmove(cx: &mut Cx, mut args: Args, ends: Option<[End; 2]>) -
     {
         return Err(wait.clone().into());
     }
-    if !mutants::is_active(Mutant::MoveApart) {
+    if !kv_types::planted!(Mutant::MoveApart) {
         cx.atomic().await?;
     }
     let outermost =

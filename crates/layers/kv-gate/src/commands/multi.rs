@@ -8,7 +8,6 @@ use std::mem;
 
 use bytes::Bytes;
 use kv_router::CallError;
-use kv_types::mutants::{self, Mutant};
 use kv_types::op::Key;
 use kv_types::planted;
 use kv_types::txn::AbortReason;
@@ -18,6 +17,7 @@ use super::{Command, Flag, check};
 use crate::args::Args;
 use crate::context::{Attempt, Cx};
 use crate::error::{Error, Result, command_error, ensure};
+use crate::mutants::Mutant;
 use crate::mutants::Mutant as GateMutant;
 use crate::resp::Reply;
 use crate::results::Description;
@@ -189,7 +189,7 @@ async fn run(cx: &mut Cx, Multi { queued, watched, bytes, .. }: &Multi) -> Resul
         let named = queued.iter().flat_map(|(command, args)| cx.keys(&command.keys(args)));
         cx.begin(named.chain(watched.keys().cloned()).collect()).await?;
     }
-    for (key, then) in watched.iter().filter(|_| !mutants::is_active(Mutant::WatchIgnored)) {
+    for (key, then) in watched.iter().filter(|_| !planted!(Mutant::WatchIgnored)) {
         if has_changed(cx, key, then).await? {
             return Ok(Reply::NullArray);
         }

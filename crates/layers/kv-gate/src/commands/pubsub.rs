@@ -6,13 +6,13 @@ use bytes::Bytes;
 use kv_router::CallError;
 use kv_types::access::{Access, Login, Right};
 use kv_types::meeting::{self, BYTES_MAX, Message, Request, Topics, matches};
-use kv_types::mutants::{self, Mutant};
 use kv_types::op::Key;
 
 use super::users;
 use crate::args::Args;
 use crate::context::Cx;
 use crate::error::{Error, Result, UNKNOWN, ensure, ensure_fits};
+use crate::mutants::Mutant;
 use crate::resp::Reply;
 use crate::state::Session;
 use crate::state::channels::{is_forged, literal_prefix, may_subscribe};
@@ -52,7 +52,7 @@ pub(super) async fn subscribe(cx: &mut Cx, mut args: Args, by: By) -> Result {
     let names: Vec<Bytes> = channels(&args, names);
     cx.with_client(|_| ())?;
     cx.shared.with(|state| state.join_topics(&cx.shared, cx.client, by, &names))?;
-    if !mutants::is_active(Mutant::SubscribedBeforeHeard) {
+    if !kv_types::planted!(Mutant::SubscribedBeforeHeard) {
         topics::until_told(&cx.shared).await;
     }
     if cx.shared.with(|state| state.wants_notifications()) {
@@ -122,7 +122,7 @@ pub(super) async fn publish(cx: &mut Cx, mut args: Args) -> Result {
         shard_name(&message.channel).is_none() || is_for_shards(&args),
         "the name of the channel is reserved",
     )?;
-    if cx.transaction().is_none() || mutants::is_active(Mutant::PublishedBeforeCommit) {
+    if cx.transaction().is_none() || kv_types::planted!(Mutant::PublishedBeforeCommit) {
         return match topics::publish(&cx.shared, message).await {
             // The router takes a publication for a question, but an attempt without an answer may have arrived.
             Err(Error::Call(error)) if matches!(*error, CallError::Unavailable { .. }) => {

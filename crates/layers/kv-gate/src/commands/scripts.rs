@@ -13,6 +13,7 @@ use crate::changes::SYSTEM;
 use crate::context::Cx;
 use crate::error::{Error, Result, ensure};
 use crate::lua::{Entry, Program, digest_of};
+use crate::mutants::Mutant;
 use crate::resp::Reply;
 use crate::results::Contents as _;
 use crate::scripting::run;
@@ -59,7 +60,7 @@ pub(super) async fn run_on(
     }
     let entry = Entry::Call { function, keys, args: args.rest() };
     planted!(
-        SlowScriptNotUndone,
+        Mutant::SlowScriptNotUndone,
         match Box::pin(run(cx, program, entry.clone(), may_write)).await {
             Err(Error::Rerun) => {}
             result => return result,

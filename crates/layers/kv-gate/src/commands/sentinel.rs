@@ -11,6 +11,7 @@ use crate::api::Sentinel;
 use crate::args::Args;
 use crate::context::Cx;
 use crate::error::{Error, Result, command_error};
+use crate::mutants::Mutant;
 use crate::resp::Reply;
 
 pub(super) async fn sentinel(cx: &mut Cx, mut args: Args) -> Result {
@@ -37,7 +38,7 @@ pub(super) async fn sentinel(cx: &mut Cx, mut args: Args) -> Result {
 fn address(cx: &Cx, sentinel: &Sentinel) -> Result<[Reply; 2]> {
     let (is_stopping, mut is_isolated): (bool, bool) =
         cx.shared.with(|state| (state.draining.is_stopping, state.draining.evict_at.is_some()));
-    planted!(IsolatedNodeNamesItself, is_isolated = false);
+    planted!(Mutant::IsolatedNodeNamesItself, is_isolated = false);
     if is_stopping || is_isolated {
         kv_types::mark!(DiscoveryRefused);
         let reason: &str = if is_stopping { "is shutting down" } else { "cannot reach a quorum" };

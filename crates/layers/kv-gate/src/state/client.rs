@@ -7,12 +7,12 @@ use bytes::Bytes;
 use kv_types::access::Login;
 use kv_types::id::KeyspaceId;
 use kv_types::meeting::UNMATCHED;
-use kv_types::mutants::{self, Mutant};
 use kv_types::time::Instant;
 use kv_types::wire::Refusal;
 
 use super::{Blocked, Multi};
 use crate::args::Args;
+use crate::mutants::Mutant;
 use crate::resp::{Parser, size_of_words};
 
 /// The bytes of waiting requests from which on no further ones are read.
@@ -159,7 +159,7 @@ impl Client {
     }
 
     pub(crate) fn break_off(&mut self) {
-        if mutants::is_active(Mutant::ArrivedCommandsDropped) {
+        if kv_types::planted!(Mutant::ArrivedCommandsDropped) {
             self.quit();
         }
         (self.is_ended, self.is_broken, self.unsent_bytes) = (true, true, 0);

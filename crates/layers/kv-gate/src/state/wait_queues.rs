@@ -4,10 +4,10 @@ use std::collections::{BTreeSet, VecDeque};
 
 use kv_task::TaskId;
 use kv_types::id::Timestamp;
-use kv_types::mutants::{self, Mutant};
 use kv_types::op::Key;
 
 use crate::api::ClientId;
+use crate::mutants::Mutant;
 use crate::resp::Reply;
 
 /// The state of a client that waits.
@@ -23,7 +23,7 @@ pub(crate) struct Blocked {
 impl Blocked {
     /// Returns whether no client that comes from now on passes this one. Only then is it listed as blocked.
     pub(crate) fn is_registered(&self) -> bool {
-        self.unregistered_count == 0 || mutants::is_active(Mutant::BlockedBeforeHeard)
+        self.unregistered_count == 0 || kv_types::planted!(Mutant::BlockedBeforeHeard)
     }
 }
 

@@ -1,6 +1,6 @@
 //! Keeps table definitions with their keyspace when its name is reused or changed.
 //!
-//! Definitions are stored under the keyspace's name, because permissions and older clients look for them there. A drop
+//! Definitions are stored under the keyspace's name, because permissions refer to it. A drop
 //! leaves them in place, so any client can undo it, and *archives* a copy under the name and id, such as `shop 7`.
 //! The name is cleared before it is reused, and an undrop then finds the archive by the id.
 //!
@@ -16,12 +16,13 @@ use kv_types::keyspace::{Catalog, KeyspaceChange, SYSTEM_NAMES};
 use kv_types::op::{Key, KeyRange, Page, PageLimit, Row, Value};
 
 use super::SYSTEM;
+use crate::mutants::Mutant;
 
 /// The aborts after which a change of definitions is given up.
 const ABORTS_MAX: u32 = 4;
 /// The most archives per name. Clients cannot see when a dropped keyspace expires, so only a count can bound them.
 const ARCHIVES_MAX: usize = 32;
-/// The id in the archive of a keyspace that an older client has dropped.
+/// The id in the archive of a keyspace that was dropped without an archive.
 const UNKNOWN_ID: u32 = 0;
 
 /// The definitions of one keyspace, by the names of the tables.
@@ -229,7 +230,7 @@ impl Definitions {
     /// unfinished.
     fn revive(&mut self, name: &str, new_name: &str, is_undropped: bool) {
         let Some(id) = self.id(new_name) else { return };
-        planted!(RenamedKeyspaceLosesTables, return);
+        planted!(Mutant::RenamedKeyspaceLosesTables, return);
         let archived: Option<Tables> = self.tables.get(&archive_name(name, id)).cloned();
         if !is_undropped && (archived.is_none() || self.tables.contains_key(new_name)) {
             return;

@@ -196,14 +196,16 @@ impl<S: Store> Executor<'_, S> {
         will_write: bool,
     ) -> Outcome<Pipeline<S>, S> {
         let view: View = match txn {
-            Some(_) if will_write && !plan.ranges.is_empty() && planted!(PrefixUnlocked) => {
+            Some(_)
+                if will_write && !plan.ranges.is_empty() && planted!(Mutant::PrefixUnlocked) =>
+            {
                 View::Now
             }
             Some(txn) => View::In { txn: txn.attempt.handle(), will_write },
             None => View::Now,
         };
         let written: Option<WriteSet> =
-            txn.filter(|_| !planted!(QueryIgnoresOwnWrites)).map(|txn| txn.written.clone());
+            txn.filter(|_| !planted!(Mutant::QueryIgnoresOwnWrites)).map(|txn| txn.written.clone());
         if let Some(written) = &written {
             for range in &plan.ranges {
                 let keys: Vec<Bytes> = written.keys_in(self.link, view, range).await?;

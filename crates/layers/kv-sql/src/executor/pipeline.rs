@@ -20,6 +20,7 @@ use super::memory::Lease;
 use super::reader::{Batch, Reader};
 use crate::binder::Query;
 use crate::link::Outcome;
+use crate::mutants::Mutant;
 use crate::syntax::Order;
 
 /// The bytes of rows at which a page is full.
@@ -186,7 +187,7 @@ impl<S: Store> Pipeline<S> {
             self.reader.next(self.batch_rows.0, &mut self.evaluator).await?;
         if self.query.limit.is_some()
             && self.query.grouping.is_none()
-            && planted!(LimitBeforeFilter)
+            && planted!(Mutant::LimitBeforeFilter)
         {
             self.left_count = self.left_count.min(rows.len() as u64);
         }

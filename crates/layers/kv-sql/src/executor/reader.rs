@@ -15,6 +15,7 @@ use super::fetcher::{Fetcher, Projection, View};
 use super::{Row, WriteSet};
 use crate::binder::Query;
 use crate::link::{Link, Outcome};
+use crate::mutants::Mutant;
 use crate::planner::Plan;
 
 /// The keys that are read side by side, or the shards that make groups. A node's other reads wait behind these.
@@ -105,7 +106,7 @@ impl<S: Store> Reader<S> {
         let is_one_read: bool =
             self.ranges.is_empty() && self.keys.len() == 1 && self.program.source.is_some();
         if matches!(self.view, View::Now if !is_one_read)
-            || matches!(self.view, View::At(_) if planted!(TimestampPerPage))
+            || matches!(self.view, View::At(_) if planted!(Mutant::TimestampPerPage))
         {
             self.view = View::At(self.link.timestamp().await?);
         }

@@ -214,7 +214,7 @@ impl<S: Store> Writer<'_, S> {
         filter: Option<&[Step]>,
         assignments: &Assignments,
     ) -> Result<(), ValueError> {
-        kv_types::planted!(UnreadableIsNull, return Ok(()));
+        kv_types::planted!(Mutant::UnreadableIsNull, return Ok(()));
         let unreadable = Unreadable::of(self.table, &self.query.inputs, &self.write.checked, row)?;
         let filter: &[Step] = filter.unwrap_or_default();
         unreadable.check_filter(filter)?;
@@ -355,7 +355,7 @@ impl<S: Store> Writer<'_, S> {
         match value.clone() {
             RowValue::Document(document) => {
                 let mut lifetime: Lifetime = Lifetime::Keep;
-                planted!(UpdateClearsTtl, lifetime = Lifetime::Default);
+                planted!(Mutant::UpdateClearsTtl, lifetime = Lifetime::Default);
                 let set = StringOp::Set(document, Only::Always, lifetime);
                 self.txn.run(key, vec![Op::String(set)]).await?;
             }

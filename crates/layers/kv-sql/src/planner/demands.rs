@@ -8,6 +8,7 @@ use kv_types::index::{ColumnType, Scalar, TEXT_BYTES_MAX, WORD_BYTES_MAX};
 use kv_types::op::KeyRange;
 use kv_types::program::{Function as F, Input, Ordered, Step};
 
+use crate::mutants::Mutant;
 use crate::table::Table;
 
 /// `LIKE` ignores case, so each letter of its prefix doubles the ranges. Behind so many, one range takes both cases.
@@ -193,7 +194,7 @@ impl Demand {
             }
             (F::Between, [low, high]) => {
                 tighten(&mut self.lower, low, true, true);
-                tighten(&mut self.upper, high, !planted!(BoundOffByOne), false);
+                tighten(&mut self.upper, high, !planted!(Mutant::BoundOffByOne), false);
             }
             (F::Like | F::Glob, [Scalar::Text(pattern)]) => {
                 let wildcards: &[u8] = if function == F::Glob { b"*?[" } else { b"%_" };

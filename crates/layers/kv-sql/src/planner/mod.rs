@@ -22,6 +22,7 @@ use kv_types::program::{Aggregate, Expr, Fold, Function as F, Input, Ordered, St
 
 use crate::binder::Query;
 use crate::error::quoted;
+use crate::mutants::Mutant;
 use crate::syntax::Order;
 use crate::table::Table;
 use demands::{Bounds, Demand, converted, demands, split};
@@ -305,7 +306,7 @@ impl Planner<'_> {
         }
         if direction == Some(Direction::Backward) {
             ranges.reverse();
-            planted!(SpansAscend, ranges.reverse());
+            planted!(Mutant::SpansAscend, ranges.reverse());
             detail += ", backward";
         }
         let is_ordered: bool = direction.is_some();

@@ -68,7 +68,7 @@ pub(crate) async fn capture<S: Handle>(
                         Some(ErrorKind::NoFeed | ErrorKind::CursorTooOld)
                     ) =>
                 {
-                    planted!(FeedGapIgnored, continue);
+                    planted!(Mutant::FeedGapIgnored, continue);
                 }
                 Err(error) => return Err(error),
                 Ok(()) => continue,

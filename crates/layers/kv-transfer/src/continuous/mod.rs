@@ -43,10 +43,9 @@ use crate::file::{Entry, Files, Flaw, Header, Reader, SchemaItem, time};
 use crate::mutants::Mutant;
 use crate::record::Record;
 
-/// Their subdirectory. It keeps the listing of full backups short, and readable by earlier releases.
+/// Their subdirectory. It keeps the listing of full backups short.
 const DIRECTORY: &str = "changes";
-/// Follows the time in the name of a file with patches. Release 0.4.0 still lists such a file, and so reports that it
-/// cannot read it, instead of silently restoring older data.
+/// Follows the time in the name of a file with patches.
 const PATCHES: &str = "patch";
 
 /// A change file.
@@ -156,7 +155,10 @@ impl ChangeFile {
         for file in listed.iter().filter(|file| file.to > start.max(file.from)) {
             let earliest = reached.range(file.from..).next().map(|(at, _)| *at);
             let mut before = earliest.filter(|at| file.fits(*at));
-            planted!(ChangeFileSkipped, before = before.or_else(|| reached.keys().last().copied()));
+            planted!(
+                Mutant::ChangeFileSkipped,
+                before = before.or_else(|| reached.keys().last().copied())
+            );
             if let Some(before) = before {
                 reached.entry(file.to).or_insert(Some((file, before)));
             }
@@ -203,7 +205,7 @@ impl ChangeFile {
                 "the file was renamed, or belongs to another cluster",
             ));
         }
-        // The name records the lag, so that 0.4.0 can read the file.
+        // The name records the lag.
         header.schema.extend((self.lag_ms >= LAG_MS_MIN).then_some(SchemaItem::Lag(self.lag_ms)));
         Ok(ChangeReader { header, reader, key: None, is_first: false })
     }

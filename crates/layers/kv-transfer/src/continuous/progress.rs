@@ -24,7 +24,7 @@ pub(super) fn progress_key(keyspace: KeyspaceId, selection: Selection<'_>) -> Ke
     Key { keyspace, bytes: format!("{PROGRESS_PREFIX}{}", selection.unwrap_or_default().1).into() }
 }
 
-/// Followers of 0.4.0 decode it, so it cannot gain a field.
+/// It is stored, so a new field needs a new format.
 #[derive(Clone, Serialize, Deserialize)]
 pub(crate) struct Progress {
     /// Differs between runs.

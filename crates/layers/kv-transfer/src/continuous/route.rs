@@ -12,6 +12,7 @@ use kv_types::planted;
 use super::{ChangeFile, ChangeReader, Step};
 use crate::chain::{Chain, Shelf};
 use crate::file::{Files, Flaw, Header, time};
+use crate::mutants::Mutant;
 
 /// So many files in a row that each begin inside the previous one show two writers. A change of the runner leaves one
 /// or two.
@@ -91,7 +92,7 @@ impl Archive {
             }
             let run: Vec<ChangeFile> = ChangeFile::reachable(&usable, header.at);
             let end: Timestamp = run.last().map_or(header.at, |last| last.to);
-            if end == goal || planted!(OlderPointRestored) {
+            if end == goal || planted!(Mutant::OlderPointRestored) {
                 return Ok((place, run));
             }
             furthest = furthest.max(Some(end));

@@ -29,6 +29,7 @@ use crate::chain::Chain;
 use crate::cluster::Cluster;
 use crate::continuous::{Protection, Replay, RestorePoint, Step};
 use crate::file::{Files, Header, SchemaItem, Space};
+use crate::mutants::Mutant;
 use crate::store::ImportOptions;
 
 pub(crate) fn refuse<T, E>(what: String, next: &str) -> Result<T, Error<E>> {
@@ -218,7 +219,7 @@ impl<'a, S: Handle> Restore<'a, S> {
             let id: KeyspaceId = id_of::<S>(catalog, name)?;
             if !lifted(settings).is_empty()
                 && !id.is_eventual()
-                && !planted!(SettingsBeforeParticipants)
+                && !planted!(Mutant::SettingsBeforeParticipants)
             {
                 // A participant writes after its commit was answered, under the settings of then. A read waits for it.
                 let at: Timestamp = catalog::timestamp(&cluster.store).await?;
@@ -298,7 +299,7 @@ async fn missing_indexes<S: Handle>(
             }
         }
         let mut index = MissingIndex { keyspace, name, shape, is_unique };
-        planted!(RestoredIndexNotUnique, index.is_unique = false);
+        planted!(Mutant::RestoredIndexNotUnique, index.is_unique = false);
         missing.push(index);
     }
     Ok(missing)

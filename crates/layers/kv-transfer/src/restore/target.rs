@@ -53,7 +53,7 @@ pub(super) async fn check_target<S: Handle>(
     let page_keys: u32 =
         if SYSTEM_NAMES.contains(&name.as_str()) { cluster.sizes.page_keys } else { 1 };
     while !resumes && let Some(rows) = cluster.list(&mut rest, at, page_keys).await? {
-        if rows.iter().any(|row| !can_stay(name, row)) && !planted!(RestoreOverKeys) {
+        if rows.iter().any(|row| !can_stay(name, row)) && !planted!(Mutant::RestoreOverKeys) {
             let next = format!("{other} After an interrupted restore, add --resume.");
             return refuse(format!("keyspace '{name}' is not empty"), &next);
         }
@@ -105,7 +105,7 @@ pub(crate) fn preparation(
     let seal: Vec<Setting> = Vec::from_iter((is_sealed && can_be_sealed).then_some(seal::SEAL));
     match catalog.named(name) {
         Ok(_) => KeyspaceChange::Alter(name.clone(), [lifted(settings), seal].concat()),
-        Err(_) if planted!(SettingsBeforeKeys) => {
+        Err(_) if planted!(Mutant::SettingsBeforeKeys) => {
             KeyspaceChange::Create(name.clone(), settings.clone())
         }
         Err(_) => KeyspaceChange::Create(name.clone(), [kind(settings), seal].concat()),

@@ -33,6 +33,7 @@ use crate::Error;
 use crate::chain::Shelf;
 use crate::cluster::Cluster;
 use crate::file::{Files, Flaw, Storage, Upload, time};
+use crate::mutants::Mutant;
 
 /// The TTL of the runner's lease. Another node takes over that long after it has died.
 const LEASE: Duration = Duration::from_secs(5);
@@ -304,7 +305,7 @@ impl<S: Handle> Scheduler<S> {
         verify: impl FnOnce(&dyn Files) -> Result<(), Flaw>,
     ) -> Result<(), Flaw> {
         upload.finish().map_err(|error| Flaw::of(path, error))?;
-        planted!(UnverifiedBackupKept, return Ok(()));
+        planted!(Mutant::UnverifiedBackupKept, return Ok(()));
         self.examine(verify)?.inspect_err(|_| _ = self.storage.delete(path))
     }
 }

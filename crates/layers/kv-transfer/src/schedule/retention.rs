@@ -9,6 +9,7 @@ use kv_types::planted;
 use super::Schedule;
 use crate::chain::is_scheduled;
 use crate::file::Header;
+use crate::mutants::Mutant;
 
 /// The backups to delete, and the oldest scheduled one that stays. Manual backups neither count nor go, and the backups
 /// that they build on stay too.
@@ -20,7 +21,7 @@ pub(super) fn expired(
     schedule: &Schedule,
 ) -> Option<(Vec<PathBuf>, Timestamp)> {
     let is_own = |backup: &(PathBuf, Header)| {
-        planted!(ManualBackupPruned, return true);
+        planted!(Mutant::ManualBackupPruned, return true);
         is_scheduled(backup)
     };
     let own = backups.iter().filter(|backup| is_own(backup)).map(|(_, header)| header);
@@ -32,7 +33,7 @@ pub(super) fn expired(
     regular.dedup_by(|later, earlier| later.millis() - earlier.millis() < period_ms);
     regular.drain(..regular.len().saturating_sub(schedule.keep));
     let oldest = *regular.first()?;
-    planted!(BasePruned, (recent_from, regular) = (recent_from.after(1), Vec::new()));
+    planted!(Mutant::BasePruned, (recent_from, regular) = (recent_from.after(1), Vec::new()));
     let (mut paths, mut needed): (Vec<PathBuf>, BTreeSet<Timestamp>) = Default::default();
     let mut bases: Vec<PathBuf> = Vec::new();
     // An interruption must leave no incremental backup without its base, and no gap after a full backup that is left.

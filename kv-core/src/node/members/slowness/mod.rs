@@ -24,15 +24,15 @@ use core::mem;
 use core::time::Duration;
 
 use bytes::Bytes;
+use kv_types::id::{NodeId, ShardId};
+use kv_types::time::Instant;
+use kv_types::wire::{PeerMessage, Probe, ProbeReply};
 
-use crate::id::{NodeId, ShardId};
 use crate::node::shared::Core;
 use crate::node::shared::echo::Echo;
 use crate::node::shared::replica::Replica;
 use crate::observe::Demotion;
 use crate::tables::SortedMap;
-use crate::time::Instant;
-use crate::wire::{PeerMessage, Probe, ProbeReply};
 use series::{PROBES_PER_HEARTBEAT, Series, quorum_time, time_limit};
 
 /// A smaller difference is within the noise of schedulers and disks, and not worth aborting transactions for.
@@ -172,7 +172,7 @@ impl Slowness {
         self.invited.values_mut().for_each(|series| series.send_due(core));
         if let Some(series) = &mut self.own {
             series.send_due(core);
-            // Peers that are unreachable, or run an earlier release, prove nothing either way.
+            // Peers that are unreachable prove nothing either way.
             if series.due_at.is_none() {
                 self.conclude(core, None);
             }

@@ -8,12 +8,12 @@ use core::cmp::Reverse;
 use core::time::Duration;
 
 use bytes::Bytes;
+use kv_types::id::{NodeId, ShardId};
+use kv_types::time::Instant;
+use kv_types::wire::{PeerMessage, Probe, ProbeReply};
 
-use crate::id::{NodeId, ShardId};
 use crate::node::shared::Core;
 use crate::tables::SortedMap;
-use crate::time::Instant;
-use crate::wire::{PeerMessage, Probe, ProbeReply};
 
 /// The number of probes that are timed. Further ones are rarer: they make up for losses and fetch the peers' results.
 const TIMED_COUNT: u32 = 8;

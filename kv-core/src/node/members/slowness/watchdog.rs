@@ -12,13 +12,14 @@
 use alloc::collections::BTreeSet;
 use core::time::Duration;
 
+use kv_types::id::NodeId;
+use kv_types::time::Instant;
+use kv_types::wire::{PeerMessage, RaftMessage, WatchdogMessage};
+
 use super::Backoff;
-use crate::id::NodeId;
 use crate::node::shared::Core;
 use crate::node::{Event, Output};
 use crate::tables::SortedMap;
-use crate::time::Instant;
-use crate::wire::{PeerMessage, RaftMessage, WatchdogMessage};
 
 /// The pings, and if necessary the complaints, per election timeout.
 const PINGS_PER_TIMEOUT: u32 = 4;
@@ -31,8 +32,6 @@ struct Watched {
     boot: u64,
     /// The last prompt response, or the start of the watch.
     prompt_at: Instant,
-    /// False until the first response, because nodes of earlier releases never respond.
-    has_responded: bool,
     ping_at: Instant,
     complain_at: Instant,
     /// The peers that have agreed with the last complaint.
@@ -123,7 +122,6 @@ impl Watchdog {
             WatchdogMessage::Ping { stamp } => _ = self.pings.insert(from, stamp),
             WatchdogMessage::Pong { stamp } => {
                 let Some(leader) = self.leaders.get_mut(&from) else { return };
-                leader.has_responded = true;
                 if age(core, stamp) < timeout {
                     leader.prompt_at = core.now;
                 }
@@ -162,6 +160,6 @@ impl Watchdog {
 impl Watched {
     fn is_late(&self, core: &Core) -> bool {
         let patience = core.config.timings.election_min * TIMEOUTS_MAX;
-        self.has_responded && core.now >= self.prompt_at + patience
+        core.now >= self.prompt_at + patience
     }
 }

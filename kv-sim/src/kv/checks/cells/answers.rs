@@ -4,16 +4,16 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bytes::Bytes;
-use kv_core::eventual::{Action, Effect, Origin, Reply, Request, Served, Subject, Ticket};
-use kv_core::id::{LogIndex, NodeId, RequestHandle, Timestamp};
-use kv_core::keyspace::{Keyspace, Setting};
-use kv_core::machine::LocalSummary;
-use kv_core::op::{Direction, KEY_BYTES_MAX, Key, Page, Row, Value};
-use kv_core::ring;
 use kv_core::tables::SortedMap;
-use kv_core::time::Instant;
-use kv_core::values::{ErrorKind, Head, KeyOp, Kind, Op, Output};
-use kv_core::wire::{ClientReply, Refusal, RefusalClass};
+use kv_types::eventual::{Action, Effect, Origin, Reply, Request, Served, Subject, Ticket};
+use kv_types::id::{LogIndex, NodeId, RequestHandle, Timestamp};
+use kv_types::keyspace::{Keyspace, Setting};
+use kv_types::machine::LocalSummary;
+use kv_types::op::{Direction, KEY_BYTES_MAX, Key, Page, Row, Value};
+use kv_types::ring;
+use kv_types::time::Instant;
+use kv_types::values::{ErrorKind, Head, KeyOp, Kind, Op, Output};
+use kv_types::wire::{ClientReply, Refusal, RefusalClass};
 
 use super::disk::Disk;
 use super::observer::Observer;

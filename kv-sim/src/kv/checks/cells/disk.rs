@@ -4,13 +4,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
 
 use bytes::Bytes;
-use kv_core::id::{LogIndex, Timestamp};
-use kv_core::machine::{
-    LocalOutcome, LocalSummary, Machine, Newest, ReadView, StoredPage, VersionedWrite,
+use kv_types::id::{LogIndex, Timestamp};
+use kv_types::machine::{
+    LocalOutcome, LocalSummary, Machine, ReadView, StoredPage, VersionedWrite,
 };
-use kv_core::op::{Key, KeyRange, PageLimit};
-use kv_core::storage::{Entry, Outcome};
-use kv_core::values::Datum;
+use kv_types::op::{Key, KeyRange, PageLimit};
+use kv_types::read::Newest;
+use kv_types::storage::{Entry, Outcome};
+use kv_types::values::Datum;
 
 use super::state::{Shown, State};
 

@@ -4,12 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use kv_core::eventual::{AHEAD_MS_MAX, Cells, Progress, Refused};
-use kv_core::id::{NodeId, Timestamp};
-use kv_core::keyspace::Setting;
-use kv_core::machine::{Command, LocalCommand, LocalOutcome};
-use kv_core::op::Key;
-use kv_core::storage::Entry;
+use kv_types::eventual::{AHEAD_MS_MAX, Cells, Progress, Refused};
+use kv_types::id::{NodeId, Timestamp};
+use kv_types::keyspace::Setting;
+use kv_types::machine::{Command, LocalCommand, LocalOutcome};
+use kv_types::op::Key;
+use kv_types::storage::Entry;
 
 use super::disk::Disk;
 use super::observer::Observer;

@@ -9,14 +9,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use kv_core::eventual::Progress;
-use kv_core::id::{KeyspaceId, LogIndex, NodeId, RequestHandle};
-use kv_core::keyspace::Catalog;
-use kv_core::machine::LocalAnswer;
-use kv_core::op::Key;
-use kv_core::storage::Entry;
 use kv_core::tables::SortedMap;
-use kv_core::time::Instant;
+use kv_types::eventual::Progress;
+use kv_types::id::{KeyspaceId, LogIndex, NodeId, RequestHandle};
+use kv_types::keyspace::Catalog;
+use kv_types::op::Key;
+use kv_types::read::LocalAnswer;
+use kv_types::storage::Entry;
+use kv_types::time::Instant;
 
 use super::answers::Open;
 use super::disk::Disk;

@@ -6,11 +6,11 @@ use std::mem;
 use std::time::Duration;
 
 use bytes::Bytes;
-use kv_core::eventual::{Beacon, Body, Message, Probe, Refused};
-use kv_core::id::NodeId;
-use kv_core::op::Key;
-use kv_core::storage::Entry;
-use kv_core::time::Instant;
+use kv_types::eventual::{Beacon, Body, Message, Probe, Refused};
+use kv_types::id::NodeId;
+use kv_types::op::Key;
+use kv_types::storage::Entry;
+use kv_types::time::Instant;
 
 use super::disk::Disk;
 use super::observer::Observer;

@@ -4,10 +4,10 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use kv_core::codec;
-use kv_core::eventual::{RETRY_ROUNDS, Token};
-use kv_core::id::Timestamp;
-use kv_core::values::Kind;
+use kv_types::codec;
+use kv_types::eventual::{RETRY_ROUNDS, Token};
+use kv_types::id::Timestamp;
+use kv_types::values::Kind;
 use serde::Deserialize;
 
 use crate::kv::checks::plain::{Plain, integer};
@@ -51,7 +51,7 @@ pub(super) enum Shown {
     Sibling((u64, u64)),
 }
 
-/// A [`Cell`](kv_core::eventual::Cell), with its fields in the order of the format.
+/// A [`Cell`](kv_types::eventual::Cell), with its fields in the order of the format.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
 pub(super) struct State {
     pub(super) parts: BTreeMap<Part, (Timestamp, Content)>,

@@ -2,13 +2,14 @@
 
 use std::mem;
 
-use kv_core::eventual::{Message, Request, Subject};
-use kv_core::id::{LogIndex, NodeId, RequestHandle, ShardId};
-use kv_core::machine::{Answer, LocalAnswer, LocalQuery, Query};
-use kv_core::node::{Arrival, Event, IgnoreReason, Input, Node, Output};
-use kv_core::storage::{Entry, Read, StorageReply, StorageRequest};
-use kv_core::time::Instant;
-use kv_core::wire::{ClientReply, ClientRequest, PeerFrame, PeerMessage};
+use kv_core::node::{Arrival, Event, IgnoreReason, Node, Output};
+use kv_types::eventual::{Message, Request, Subject};
+use kv_types::id::{LogIndex, NodeId, RequestHandle, ShardId};
+use kv_types::machine::{LocalQuery, Query};
+use kv_types::read::{Answer, LocalAnswer};
+use kv_types::storage::{Entry, Read, StorageReply, StorageRequest};
+use kv_types::time::Instant;
+use kv_types::wire::{ClientReply, ClientRequest, PeerFrame, PeerMessage};
 
 use crate::engine::Outbox;
 use crate::kv::note::Note;
@@ -68,25 +69,20 @@ impl Tap {
                 self.seen.push(Seen::Request(*handle, request.clone()));
             }
             // A node ignores the frames for the one that had its address before.
-            Arrival::Input(Input::Receive(frame)) if self.me.is_none_or(|me| me == frame.to) => {
+            Arrival::Receive(frame) if self.me.is_none_or(|me| me == frame.to) => {
                 self.seen
                     .extend(messages(frame).map(|message| Seen::Received(frame.from, message)));
             }
-            Arrival::Input(Input::Stored(StorageReply::Appended { written, .. })) => {
+            Arrival::Stored(StorageReply::Appended { written, .. }) => {
                 let own = written.iter().filter(|(shard, _)| *shard == ShardId::LOCAL);
                 self.seen.extend(own.map(|(_, last)| Seen::Durable(last.index)));
             }
-            Arrival::Input(Input::Stored(StorageReply::Read {
-                result: Ok(Answer::Local(answer)),
-                ..
-            })) => {
+            Arrival::Stored(StorageReply::Read { result: Ok(Answer::Local(answer)), .. }) => {
                 self.seen.push(Seen::Read(answer.clone()));
             }
-            Arrival::Input(Input::Stored(StorageReply::Applied {
-                shard: ShardId::LOCAL,
-                applied,
-                ..
-            })) => self.seen.push(Seen::Applied(applied.index)),
+            Arrival::Stored(StorageReply::Applied { shard: ShardId::LOCAL, applied, .. }) => {
+                self.seen.push(Seen::Applied(applied.index))
+            }
             _ => {}
         }
     }

@@ -3,12 +3,12 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use kv_core::codec;
-use kv_core::eventual::{AHEAD_MS_MAX, Action, Effect, Origin};
-use kv_core::id::Timestamp;
-use kv_core::keyspace::Setting;
-use kv_core::op::Key;
-use kv_core::values::{ErrorKind, KeyOp, Kind, Lifetime, Only, Op, Output, StringOp};
+use kv_types::codec;
+use kv_types::eventual::{AHEAD_MS_MAX, Action, Effect, Origin};
+use kv_types::id::Timestamp;
+use kv_types::keyspace::Setting;
+use kv_types::op::Key;
+use kv_types::values::{ErrorKind, KeyOp, Kind, Lifetime, Only, Op, Output, StringOp};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::disk::Disk;

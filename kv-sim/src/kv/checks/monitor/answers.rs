@@ -5,12 +5,12 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use kv_core::id::{LogIndex, RequestHandle, ShardId, Term, Timestamp};
-use kv_core::machine::Query;
 use kv_core::node::{Node, ShardStatus};
-use kv_core::storage::StorageRequest;
-use kv_core::time::Instant;
-use kv_core::wire::{ClientReply, ClientRequest, OracleMessage, PeerMessage};
+use kv_types::id::{LogIndex, RequestHandle, ShardId, Term, Timestamp};
+use kv_types::machine::Query;
+use kv_types::storage::StorageRequest;
+use kv_types::time::Instant;
+use kv_types::wire::{ClientReply, ClientRequest, OracleMessage, PeerMessage};
 
 use super::logs::Logs;
 use super::rounds::Rounds;

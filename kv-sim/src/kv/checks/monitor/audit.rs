@@ -2,10 +2,10 @@
 
 use std::collections::BTreeSet;
 
-use kv_core::access::{Act, Caller};
-use kv_core::id::RequestHandle;
-use kv_core::keyspace::KeyspaceChange;
-use kv_core::wire::{AdminRequest, ClientReply, ClientRequest, Refusal};
+use kv_types::access::{Act, Caller};
+use kv_types::id::RequestHandle;
+use kv_types::keyspace::KeyspaceChange;
+use kv_types::wire::{AdminRequest, ClientReply, ClientRequest, Refusal};
 
 use super::rule::Verdict;
 

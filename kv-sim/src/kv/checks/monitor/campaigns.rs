@@ -3,10 +3,10 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use kv_core::id::{NodeId, ShardId};
 use kv_core::tables::SortedMap;
-use kv_core::time::Instant;
-use kv_core::wire::{PeerMessage, RaftMessage, VoteKind};
+use kv_types::id::{NodeId, ShardId};
+use kv_types::time::Instant;
+use kv_types::wire::{PeerMessage, RaftMessage, VoteKind};
 
 use super::rule::Verdict;
 use crate::engine::FaultKind;

@@ -5,10 +5,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use kv_core::id::{NodeId, RequestHandle};
-use kv_core::time::Instant;
-use kv_core::txn::TxnId;
-use kv_core::wire::{ClientRequest, PeerMessage, TxnMessage, Wait};
+use kv_types::id::{NodeId, RequestHandle};
+use kv_types::time::Instant;
+use kv_types::txn::TxnId;
+use kv_types::wire::{ClientRequest, PeerMessage, TxnMessage, Wait};
 
 use super::rule::Verdict;
 
@@ -121,7 +121,7 @@ impl Detector {
 
 #[cfg(test)]
 mod tests {
-    use kv_core::id::{SessionId, Timestamp};
+    use kv_types::id::{SessionId, Timestamp};
 
     use super::*;
 

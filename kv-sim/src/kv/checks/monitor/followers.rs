@@ -6,14 +6,14 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use kv_core::id::{LogIndex, NodeId, ShardId, Term};
-use kv_core::machine::configuration_in;
 use kv_core::node::{Node, ShardStatus};
 use kv_core::raft::Role;
-use kv_core::storage::{GroupWrite, StorageRequest};
 use kv_core::tables::SortedMap;
-use kv_core::time::Instant;
-use kv_core::wire::{PeerMessage, RaftMessage};
+use kv_types::id::{LogIndex, NodeId, ShardId, Term};
+use kv_types::machine::configuration_in;
+use kv_types::storage::{GroupWrite, StorageRequest};
+use kv_types::time::Instant;
+use kv_types::wire::{PeerMessage, RaftMessage};
 
 use super::rule::{ByShard, Verdict};
 use crate::engine::FaultKind;

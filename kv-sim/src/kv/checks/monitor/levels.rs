@@ -3,14 +3,16 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use kv_core::id::{NodeId, RequestHandle, ShardId};
-use kv_core::level::FormatLevel;
-use kv_core::machine::Command;
 use kv_core::node::Node;
-use kv_core::storage::StorageRequest;
 use kv_core::tables::SortedMap;
-use kv_core::time::Instant;
-use kv_core::wire::{AdminRequest, ClientReply, ClientRequest, LevelMessage, PeerMessage, Refusal};
+use kv_types::id::{NodeId, RequestHandle, ShardId};
+use kv_types::level::FormatLevel;
+use kv_types::machine::Command;
+use kv_types::storage::StorageRequest;
+use kv_types::time::Instant;
+use kv_types::wire::{
+    AdminRequest, ClientReply, ClientRequest, LevelMessage, PeerMessage, Refusal,
+};
 
 use super::logs::Logs;
 use super::rule::Verdict;

@@ -3,12 +3,12 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use kv_core::id::{RequestHandle, ShardId, Timestamp};
-use kv_core::machine::Summary;
-use kv_core::storage::StorageReply;
 use kv_core::tables::SortedMap;
-use kv_core::time::Instant;
-use kv_core::wire::{ClientReply, ClientRequest, PeerMessage, RaftMessage, Refusal};
+use kv_types::id::{RequestHandle, ShardId, Timestamp};
+use kv_types::machine::Summary;
+use kv_types::storage::StorageReply;
+use kv_types::time::Instant;
+use kv_types::wire::{ClientReply, ClientRequest, PeerMessage, RaftMessage, Refusal};
 
 use super::rule::Verdict;
 use crate::engine::FaultKind;

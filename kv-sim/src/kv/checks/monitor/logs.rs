@@ -5,16 +5,16 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use kv_core::cluster::ClusterMap;
-use kv_core::id::{LogId, LogIndex, NodeId, ShardId, Term, Timestamp};
-use kv_core::level::FormatLevel;
-use kv_core::machine::Command;
 use kv_core::node::Node;
 use kv_core::raft::Configuration;
-use kv_core::storage::{Entry, HardState, Outcome};
 use kv_core::tables::SortedMap;
-use kv_core::txn::Decision;
-use kv_core::wire::{ClientRequest, PeerMessage, RaftMessage};
+use kv_types::cluster::ClusterMap;
+use kv_types::id::{LogId, LogIndex, NodeId, ShardId, Term, Timestamp};
+use kv_types::level::FormatLevel;
+use kv_types::machine::Command;
+use kv_types::storage::{Entry, HardState, Outcome};
+use kv_types::txn::Decision;
+use kv_types::wire::{ClientRequest, PeerMessage, RaftMessage};
 
 use super::rule::{ByShard, Verdict};
 use super::transactions::Transactions;

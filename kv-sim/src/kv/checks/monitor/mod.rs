@@ -58,15 +58,15 @@ mod voters;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use kv_core::access::{Act, Caller};
-use kv_core::cluster::ClusterMap;
-use kv_core::id::{LogIndex, NodeId, RequestHandle, ShardId};
-use kv_core::node::{Arrival, Event, Input, LinkState, Node, Output, ShardStatus};
+use kv_core::node::{Arrival, Event, LinkState, Node, Output, ShardStatus};
 use kv_core::raft::Role;
-use kv_core::storage::{Entry, Outcome, Recovered, StorageReply};
 use kv_core::tables::SortedMap;
-use kv_core::time::Instant;
-use kv_core::wire::{ClientReply, ClientRequest, PeerFrame};
+use kv_types::access::{Act, Caller};
+use kv_types::cluster::ClusterMap;
+use kv_types::id::{LogIndex, NodeId, RequestHandle, ShardId};
+use kv_types::storage::{Entry, Outcome, Recovered, StorageReply};
+use kv_types::time::Instant;
+use kv_types::wire::{ClientReply, ClientRequest, PeerFrame};
 
 use crate::engine::{Check, FaultKind, ProcessId};
 use crate::scenario::Scenario;
@@ -268,7 +268,7 @@ impl Probe {
             Arrival::Request { handle, body, context, .. } => {
                 self.on_request((now, *handle), body, context.caller)
             }
-            Arrival::Input(Input::Receive(frame)) => self.on_frame(now, frame),
+            Arrival::Receive(frame) => self.on_frame(now, frame),
             _ => {}
         }
     }

@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use kv_core::id::NodeId;
-use kv_core::runs::{Run, RunMessage};
 use kv_core::tables::SortedMap;
-use kv_core::time::Instant;
-use kv_core::wire::{PeerFrame, PeerMessage};
+use kv_types::id::NodeId;
+use kv_types::runs::{Run, RunMessage};
+use kv_types::time::Instant;
+use kv_types::wire::{PeerFrame, PeerMessage};
 
 /// Failures are forgotten after this time, and double the backoff at most so often.
 const FAILURE_MEMORY: Duration = Duration::from_secs(900);

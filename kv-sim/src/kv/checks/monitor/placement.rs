@@ -6,14 +6,14 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use kv_core::cluster::ClusterMap;
-use kv_core::id::{AppendId, NodeId, ShardId};
-use kv_core::node::{Arrival, Event, Input, Node, Output, ShardStatus, Status};
+use kv_core::node::{Arrival, Event, Node, Output, ShardStatus, Status};
 use kv_core::raft::Role;
-use kv_core::storage::{StorageReply, StorageRequest};
 use kv_core::tables::SortedMap;
-use kv_core::time::Instant;
-use kv_core::wire::{AdminRequest, ClientRequest, LeadersMessage, PeerMessage};
+use kv_types::cluster::ClusterMap;
+use kv_types::id::{AppendId, NodeId, ShardId};
+use kv_types::storage::{StorageReply, StorageRequest};
+use kv_types::time::Instant;
+use kv_types::wire::{AdminRequest, ClientRequest, LeadersMessage, PeerMessage};
 
 use super::logs::Logs;
 use super::peers::{Peer, Peers};
@@ -62,7 +62,7 @@ impl Placement {
             } => {
                 self.shards.entry(*shard).or_default().requested_at = Some(now);
             }
-            Arrival::Input(Input::Stored(StorageReply::Appended { id, .. })) => {
+            Arrival::Stored(StorageReply::Appended { id, .. }) => {
                 let is_stall: bool = self.appends.remove(id).is_some_and(|at| now >= at + STALL);
                 self.stalls = if is_stall { [Some(now), self.stalls[0]] } else { self.stalls };
             }

@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
-use kv_core::id::NodeId;
-use kv_core::machine::plan::Change;
-use kv_core::marks::Mark;
-use kv_core::node::{Arrival, Input, LinkState, Node};
-use kv_core::time::Instant;
-use kv_core::wire::{ClientRequest, ForwardMessage, NodeRequest, PeerMessage};
+use kv_core::node::{Arrival, LinkState, Node};
+use kv_types::id::NodeId;
+use kv_types::marks::Mark;
+use kv_types::plan::Change;
+use kv_types::time::Instant;
+use kv_types::wire::{ClientRequest, ForwardMessage, NodeRequest, PeerMessage};
 
 use super::logs::Logs;
 use super::peers::Peers;
@@ -38,11 +38,9 @@ impl Policy {
             Arrival::Request { body: ClientRequest::AddMember { .. }, .. } => {
                 self.changes.push(None)
             }
-            Arrival::Input(Input::Link { peer, state: LinkState::Down }) => {
-                self.peers.on_link_down(now, *peer)
-            }
+            Arrival::Link { peer, state: LinkState::Down } => self.peers.on_link_down(now, *peer),
             // An earlier node of this server may still get frames.
-            Arrival::Input(Input::Receive(frame)) if frame.to == node => {
+            Arrival::Receive(frame) if frame.to == node => {
                 self.peers.on_frame(now, frame);
                 for message in &frame.messages {
                     self.placement.on_received(now, frame.from, message);

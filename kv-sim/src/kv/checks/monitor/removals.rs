@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
-use kv_core::id::{NodeId, ShardId};
-use kv_core::machine::plan::{self, Change, Move};
 use kv_core::node::{Node, ShardStatus};
 use kv_core::raft::Role;
-use kv_core::time::Instant;
-use kv_core::wire::AdminRequest;
+use kv_types::id::{NodeId, ShardId};
+use kv_types::plan::{self, Change, Move};
+use kv_types::time::Instant;
+use kv_types::wire::AdminRequest;
 
 use super::peers::Peers;
 use super::rule::Verdict;

@@ -3,12 +3,12 @@
 //! A question that is repeated for ever, or a sweep that always finds itself due, changes no answer. It only keeps
 //! processors, links and disks busy. So a run ends with a window in which no client works and the rest is counted.
 
-use kv_core::eventual::Body;
-use kv_core::id::{NodeId, ShardId};
 use kv_core::node::Output;
-use kv_core::storage::StorageRequest;
 use kv_core::tables::SortedMap;
-use kv_core::wire::{KeyspaceMessage, PeerMessage};
+use kv_types::eventual::Body;
+use kv_types::id::{NodeId, ShardId};
+use kv_types::storage::StorageRequest;
+use kv_types::wire::{KeyspaceMessage, PeerMessage};
 
 use crate::engine::{Check, ProcessId};
 use crate::scenario::Scenario;

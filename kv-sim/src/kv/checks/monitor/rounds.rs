@@ -6,9 +6,9 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use kv_core::id::Round;
-use kv_core::time::Instant;
-use kv_core::wire::{Confirmation, PeerMessage};
+use kv_types::id::Round;
+use kv_types::time::Instant;
+use kv_types::wire::{Confirmation, PeerMessage};
 
 use crate::scenario::Cluster;
 

@@ -1,6 +1,6 @@
 //! The rules of the monitor, and the types that its parts share.
 
-use kv_core::id::ShardId;
+use kv_types::id::ShardId;
 
 /// A group of rules that is one check of the report.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use kv_core::id::NodeId;
 use kv_core::tables::SortedMap;
-use kv_core::time::Instant;
-use kv_core::wire::{LeadersMessage, Load};
+use kv_types::id::NodeId;
+use kv_types::time::Instant;
+use kv_types::wire::{LeadersMessage, Load};
 
 use super::rule::Verdict;
 

@@ -5,13 +5,13 @@
 
 use std::collections::VecDeque;
 
-use kv_core::cluster::Identity;
-use kv_core::id::{AppendId, Incarnation, LogId, LogIndex, NodeId, ShardId, Term};
-use kv_core::level::FormatLevel;
-use kv_core::storage::{
+use kv_types::cluster::Identity;
+use kv_types::id::{AppendId, Incarnation, LogId, LogIndex, NodeId, ShardId, Term};
+use kv_types::level::FormatLevel;
+use kv_types::storage::{
     Entry, GroupWrite, HardState, Recovered, SnapshotId, StorageReply, StorageRequest,
 };
-use kv_core::wire::{FormationMessage, LevelMessage, PeerMessage, RaftMessage, VoteKind};
+use kv_types::wire::{FormationMessage, LevelMessage, PeerMessage, RaftMessage, VoteKind};
 
 use super::logs::Logs;
 use super::rule::{ByShard, Verdict};

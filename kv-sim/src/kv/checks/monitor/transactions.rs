@@ -2,13 +2,13 @@
 
 use std::collections::BTreeMap;
 
-use kv_core::etcd;
-use kv_core::id::{KeyspaceId, ShardId, Timestamp};
-use kv_core::machine::Command;
-use kv_core::op::{Key, WriteOp};
-use kv_core::storage::Outcome;
-use kv_core::txn::{AbortReason, Age, Decision, Part, TxnId, TxnOutcome, TxnWrite};
-use kv_core::wire::{ClientReply, ClientRequest, TxnReply};
+use kv_types::etcd;
+use kv_types::id::{KeyspaceId, ShardId, Timestamp};
+use kv_types::machine::Command;
+use kv_types::op::{Key, WriteOp};
+use kv_types::storage::Outcome;
+use kv_types::txn::{AbortReason, Age, Decision, Part, TxnId, TxnOutcome, TxnWrite};
+use kv_types::wire::{ClientReply, ClientRequest, TxnReply};
 
 use super::rule::{ByShard, Verdict};
 

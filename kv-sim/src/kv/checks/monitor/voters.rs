@@ -5,12 +5,12 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use kv_core::id::{LogId, LogIndex, NodeId, ShardId, Term};
-use kv_core::machine::configuration_in;
-use kv_core::storage::{GroupWrite, StorageRequest};
 use kv_core::tables::SortedMap;
-use kv_core::time::Instant;
-use kv_core::wire::{Confirmation, Lead, PeerMessage, RaftMessage, VoteKind};
+use kv_types::id::{LogId, LogIndex, NodeId, ShardId, Term};
+use kv_types::machine::configuration_in;
+use kv_types::storage::{GroupWrite, StorageRequest};
+use kv_types::time::Instant;
+use kv_types::wire::{Confirmation, Lead, PeerMessage, RaftMessage, VoteKind};
 
 use super::rule::{ByShard, Verdict};
 use super::stores::Store;

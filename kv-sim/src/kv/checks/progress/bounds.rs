@@ -1,6 +1,6 @@
 //! The time limits of the progress check, derived from the scenario. Times are true times in nanoseconds.
 
-use kv_core::connection::{ATTEMPT_INTERVAL, UNDELIVERED_MAX};
+use kv_types::connection::{ATTEMPT_INTERVAL, UNDELIVERED_MAX};
 
 use crate::engine::{FaultSpec, Health, Latency, MILLION};
 use crate::scenario::Scenario;

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use kv_core::id::{RequestHandle, ShardId};
-use kv_core::wire::{ClientReply, ClientRequest, Refusal};
+use kv_types::id::{RequestHandle, ShardId};
+use kv_types::wire::{ClientReply, ClientRequest, Refusal};
 
 /// Kinds of requests that can stall independently of each other.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -9,10 +9,10 @@ mod demand;
 
 use std::collections::BTreeSet;
 
-use kv_core::id::{LogIndex, NodeId, ShardId, Term};
 use kv_core::node::{ShardStatus, Status};
 use kv_core::raft::Role;
 use kv_core::tables::SortedMap;
+use kv_types::id::{LogIndex, NodeId, ShardId, Term};
 
 use crate::engine::{Check, Fitness, Health, ProcessId, World};
 use crate::kv::checks::membership::replicas;

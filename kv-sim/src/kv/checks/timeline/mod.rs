@@ -6,12 +6,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
 
-use kv_core::id::ShardId;
 use kv_core::node::Event;
-use kv_core::op::Key;
 use kv_core::raft::Role;
-use kv_core::ring;
 use kv_core::tables::SortedMap;
+use kv_types::id::ShardId;
+use kv_types::op::Key;
+use kv_types::ring;
 
 use crate::engine::{FaultEdge, FaultEvent, FaultKind, Measures, ProcessId};
 use crate::kv::checks::allowances::Allowances;

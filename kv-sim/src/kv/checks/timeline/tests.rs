@@ -1,6 +1,6 @@
 //! Tests of the timeline, and the events from which tests of availability make theirs.
 
-use kv_core::id::Term;
+use kv_types::id::Term;
 
 use super::*;
 use crate::kv::clients::keys::final_key;

@@ -6,8 +6,8 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use kv_client::Client;
-use kv_core::lease;
 use kv_task::race;
+use kv_types::lease;
 
 use super::host::{Host, Port, Progress, fail};
 use super::{Deployment, Program};

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use kv_client::Client;
 use kv_client::simulation::{self, Inbox, Output};
-use kv_core::client::{CallId, RouterInput};
+use kv_router::{CallId, RouterInput};
 
 use super::{Deployment, Job};
 use crate::engine::tasks::TaskGroup;

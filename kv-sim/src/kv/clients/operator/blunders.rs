@@ -1,8 +1,8 @@
 //! Requests of a careless operator that are wrong, or come at a bad time.
 
-use kv_core::cluster::ClusterMap;
-use kv_core::id::NodeId;
-use kv_core::wire::AdminRequest;
+use kv_types::cluster::ClusterMap;
+use kv_types::id::NodeId;
+use kv_types::wire::AdminRequest;
 
 use crate::engine::{Draw as _, Rng, Violation};
 

@@ -17,13 +17,13 @@ mod orders;
 
 use std::time::Duration;
 
-use kv_core::availability::few_copies;
-use kv_core::client::{Answer, Call, CallError};
-use kv_core::cluster::ClusterMap;
-use kv_core::id::{Incarnation, NodeId};
-use kv_core::time::Instant;
-use kv_core::wire::{AdminRequest, Refusal};
+use kv_router::{Answer, Call, CallError};
 use kv_task::{CallResult, Store as _};
+use kv_types::availability::few_copies;
+use kv_types::cluster::ClusterMap;
+use kv_types::id::{Incarnation, NodeId};
+use kv_types::time::Instant;
+use kv_types::wire::{AdminRequest, Refusal};
 
 use crate::engine::{Boot, Draw as _, MemberChange, Membership, ProcessId, Rng};
 use crate::kv::clients::caller::Caller;

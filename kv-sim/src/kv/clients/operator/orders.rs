@@ -3,8 +3,8 @@
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard};
 
-use kv_core::id::ShardId;
 use kv_task::join_all;
+use kv_types::id::ShardId;
 
 use super::*;
 use crate::engine::Operation;

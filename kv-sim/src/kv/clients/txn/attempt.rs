@@ -1,8 +1,8 @@
 //! One attempt of a transaction: chooses the next step by the results of earlier reads.
 
-use kv_core::client::TxnOp;
-use kv_core::op::{Found, Key, Page, Value};
-use kv_core::txn::VERSION_BUFFERED;
+use kv_router::TxnOp;
+use kv_types::op::{Found, Key, Page, Value};
+use kv_types::txn::VERSION_BUFFERED;
 
 use super::scan::LockingScan;
 use super::transaction::{Op, Transaction, TxnEnd};

@@ -10,12 +10,12 @@
 
 use std::time::Duration;
 
-use kv_core::client::{Answer, Call, CallError, TxnHandle, TxnOp, TxnOptions};
-use kv_core::op::{Found, WriteOp, WriteResult};
-use kv_core::time::Instant;
-use kv_core::txn::{AbortReason, TxnOutcome};
-use kv_core::wire::Refusal;
+use kv_router::{Answer, Call, CallError, TxnHandle, TxnOp, TxnOptions};
 use kv_task::{Attempts, CallResult, Store as _};
+use kv_types::op::{Found, WriteOp, WriteResult};
+use kv_types::time::Instant;
+use kv_types::txn::{AbortReason, TxnOutcome};
+use kv_types::wire::Refusal;
 
 use super::attempt::Attempt;
 use super::plan::{Plan, Planned};

@@ -3,7 +3,7 @@
 //! All clients work on one group for a while and then on the next. They are not in step, but close
 //! enough to meet.
 
-use kv_core::op::Key;
+use kv_types::op::Key;
 
 use super::plan::{Plan, Source, reads};
 use super::transaction::{Op, Transaction};

@@ -9,8 +9,8 @@ use std::fmt::{Debug, Write as _};
 
 use kv_check::transactions::TxnReport;
 use kv_check::{Finding, Format, Options, Verdict, Workload as Model};
-use kv_core::id::Timestamp;
-use kv_core::op::{Found, Key};
+use kv_types::id::Timestamp;
+use kv_types::op::{Found, Key};
 
 use super::seen::SeenVersions;
 use super::transaction::{Op, Transaction, TxnEnd, TxnEvent};
@@ -348,7 +348,7 @@ fn name(key: &Key) -> String {
 
 #[cfg(test)]
 mod tests {
-    use kv_core::op::Value;
+    use kv_types::op::Value;
 
     use super::*;
 

@@ -2,7 +2,7 @@
 
 use std::fmt::Debug;
 
-use kv_core::op::{Found, Key};
+use kv_types::op::{Found, Key};
 
 use super::transaction::{Op, Transaction};
 use crate::engine::{Boot, Rng};

@@ -4,7 +4,7 @@
 //! order of writes to one register does not show by itself; transactions that read a register
 //! before they overwrite it show the order.
 
-use kv_core::op::Key;
+use kv_types::op::Key;
 
 use super::plan::{Plan, Source, reads};
 use super::transaction::{Op, Transaction};

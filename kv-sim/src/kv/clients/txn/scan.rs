@@ -4,8 +4,8 @@
 //! by a scan over the range of their keys, page by page. A key that the scan does not show does not
 //! exist, and counts as read.
 
-use kv_core::client::TxnOp;
-use kv_core::op::{Found, Key, KeyRange, Page, PageLimit, Row};
+use kv_router::TxnOp;
+use kv_types::op::{Found, Key, KeyRange, Page, PageLimit, Row};
 
 use super::transaction::{Op, Style, Transaction};
 

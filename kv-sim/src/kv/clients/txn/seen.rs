@@ -11,8 +11,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use kv_core::id::Timestamp;
-use kv_core::op::{Found, Key};
+use kv_types::id::Timestamp;
+use kv_types::op::{Found, Key};
 
 use super::transaction::{Op, Transaction};
 use crate::engine::Check;

@@ -3,11 +3,11 @@
 //! A client first takes a timestamp, then reads its keys one by one, or scans their range. There is
 //! nothing to commit; a read that came too late is repeated at a newer timestamp.
 
-use kv_core::client::{Call, CallError};
-use kv_core::id::Timestamp;
-use kv_core::op::{Found, KeyRange, Page, PageLimit, Row};
-use kv_core::time::Instant;
+use kv_router::{Call, CallError};
 use kv_task::answer;
+use kv_types::id::Timestamp;
+use kv_types::op::{Found, KeyRange, Page, PageLimit, Row};
+use kv_types::time::Instant;
 
 use super::plan::Planned;
 use super::scan::{found_in, range_of};

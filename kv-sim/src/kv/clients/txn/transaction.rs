@@ -1,7 +1,7 @@
 //! The parts of a transaction.
 
-use kv_core::id::Timestamp;
-use kv_core::op::{Found, Key};
+use kv_types::id::Timestamp;
+use kv_types::op::{Found, Key};
 
 use crate::engine::{Draw, Rng};
 

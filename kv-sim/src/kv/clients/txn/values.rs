@@ -1,6 +1,6 @@
 //! The text of values: the balance of an account, or a list as a JSON array of unique numbers.
 
-use kv_core::op::Found;
+use kv_types::op::Found;
 
 use crate::kv::clients::keys::text_of;
 

@@ -8,16 +8,16 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
-use kv_core::id::{LogId, RequestId, SessionId, ShardId};
-use kv_core::machine::{CHECKPOINT_ENTRIES, Command, configuration_in};
 use kv_core::node::Arrival;
-use kv_core::op::{Key, Value, WriteOp};
 use kv_core::raft::Role;
-use kv_core::storage::{Append, Entry, StorageDamage, StorageReply, StorageRequest};
-use kv_core::time::Instant;
 use kv_storage::engine::REST_AFTER;
 use kv_storage::log::IDLE_BATCH_AFTER;
 use kv_storage::scrub::Scrubbed;
+use kv_types::id::{LogId, RequestId, SessionId, ShardId};
+use kv_types::machine::{CHECKPOINT_ENTRIES, Command, configuration_in};
+use kv_types::op::{Key, Value, WriteOp};
+use kv_types::storage::{Append, Entry, StorageDamage, StorageReply, StorageRequest};
+use kv_types::time::Instant;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::Replica;
@@ -107,7 +107,7 @@ impl Replica {
                 let reply = self.engine.read(&read);
                 self.scratch.clear();
                 if let StorageReply::Read { result, .. } = &reply {
-                    kv_core::codec::encode_into(&result.as_ref().ok(), &mut self.scratch);
+                    kv_types::codec::encode_into(&result.as_ref().ok(), &mut self.scratch);
                 }
                 out.record(Kind::StorageResult, &self.scratch, || format!("{reply:?}"));
                 Some(reply)
@@ -209,7 +209,7 @@ impl Replica {
     fn record_append(&mut self, append: &Append, out: &mut Outbox<Note>) {
         self.scratch.clear();
         for write in &append.writes {
-            kv_core::codec::encode_into(write, &mut self.scratch);
+            kv_types::codec::encode_into(write, &mut self.scratch);
         }
         out.record(Kind::StorageRequest, &self.scratch, || format!("{append:?}"));
     }

@@ -11,20 +11,20 @@ use std::time::Duration;
 use std::{iter, mem};
 
 use bytes::Bytes;
-use kv_core::access::Caller;
-use kv_core::cluster::Identity;
-use kv_core::id::{Address, NodeId, RequestHandle, ShardId};
-use kv_core::node::{Arrival, Event, Input as NodeInput, LinkState, Node, Output};
-use kv_core::storage::{StorageDamage, StorageReply};
+use kv_core::node::{Arrival, Event, LinkState, Node, Output};
 use kv_core::tables::SortedMap;
-use kv_core::time::Instant;
-use kv_core::wire::{self, ClientReply, Frame, Refusal, ReplyFrame};
 use kv_storage::Opened;
 use kv_storage::engine::Engine;
 use kv_storage::identity::IdentityFile;
 use kv_storage::scrub;
 use kv_storage::vfs::SimDisk;
 use kv_storage::writer::LogWriter;
+use kv_types::access::Caller;
+use kv_types::cluster::Identity;
+use kv_types::id::{Address, NodeId, RequestHandle, ShardId};
+use kv_types::storage::{StorageDamage, StorageReply};
+use kv_types::time::Instant;
+use kv_types::wire::{self, ClientReply, Frame, Refusal, ReplyFrame};
 
 use crate::engine::{Input, IoToken, Machine, Outbox, ProcessId};
 use crate::kv::checks::admission::Admission;
@@ -275,7 +275,7 @@ impl Replica {
         R: AsRef<[StorageReply]> + IntoIterator<Item = StorageReply>,
     {
         replies.as_ref().iter().for_each(|reply| self.probe.on_stored(reply));
-        let arrivals = replies.into_iter().map(|reply| NodeInput::Stored(reply).into());
+        let arrivals = replies.into_iter().map(Arrival::Stored);
         // The observer takes what the store was asked for as known to the node.
         if self.tap.is_some() { self.step(now, arrivals) } else { self.arrive(now, arrivals) }
     }
@@ -310,7 +310,7 @@ impl Replica {
                 if self.node.map().is_some_and(|map| map.member(frame.from).is_none()) {
                     self.heard.insert(frame.from, from);
                 }
-                self.arrive(now, [NodeInput::Receive(frame).into()]);
+                self.arrive(now, [Arrival::Receive(frame)]);
             }
             Ok(frame) => {
                 let waited = Duration::from_nanos(out.waited());
@@ -426,7 +426,7 @@ impl Machine for Replica {
                 let state = if is_up { LinkState::Up } else { LinkState::Down };
                 if let Some(peer) = self.node_on(peer) {
                     self.probe.on_link(now, &self.node, (peer, state));
-                    self.arrive(now, [NodeInput::Link { peer, state }.into()]);
+                    self.arrive(now, [Arrival::Link { peer, state }]);
                 }
             }
             Input::Timer => {
@@ -435,7 +435,7 @@ impl Machine for Replica {
                 let mut arrivals: Vec<Arrival> =
                     self.inbox.as_mut().map(Inbox::take).unwrap_or_default();
                 arrivals.extend(load.map(Arrival::Load));
-                self.step(now, arrivals.into_iter().chain([NodeInput::Timeout.into()]));
+                self.step(now, arrivals.into_iter().chain([Arrival::Timeout]));
                 // A full disk keeps the file that it has.
                 _ = self
                     .node

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use kv_core::access::{Access, AccessChange, Right};
-use kv_core::keyspace::Catalog;
 use kv_gate::{ClientId, Reply};
+use kv_types::access::{Access, AccessChange, Right};
+use kv_types::keyspace::Catalog;
 
 use super::model::{Asked, End, Event};
 use super::{AREA_COUNT, RATE, USER_COUNT, first_changes, login, prefix};

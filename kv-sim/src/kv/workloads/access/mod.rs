@@ -12,11 +12,11 @@ mod tokens;
 
 use std::time::Duration;
 
-use kv_core::access::{ANONYMOUS, AccessChange, AccessView, Caller, Login, Right, UserId};
-use kv_core::client::{Answer, Call};
-use kv_core::keyspace::{DEFAULT_NAME, KeyspaceChange};
-use kv_core::op::Key;
+use kv_router::{Answer, Call};
 use kv_task::{CallResult, Store as _};
+use kv_types::access::{ANONYMOUS, AccessChange, AccessView, Caller, Login, Right, UserId};
+use kv_types::keyspace::{DEFAULT_NAME, KeyspaceChange};
+use kv_types::op::Key;
 
 use super::tasks::{self, Store};
 use crate::engine::{Boot, Draw as _, Rng};

@@ -6,7 +6,7 @@
 use std::any::Any;
 use std::collections::{BTreeMap, BTreeSet};
 
-use kv_core::access::Right;
+use kv_types::access::Right;
 
 use crate::engine::{Check, Operations};
 use crate::kv::checks::timeline::Timeline;

@@ -1,12 +1,12 @@
 //! A port whose one router makes the calls of all users, who also pass their cursors to each other.
 
-use kv_core::access::{Caller, Right};
-use kv_core::client::{Answer, Call, CallError, TxnOp};
-use kv_core::id::Timestamp;
-use kv_core::op::{Found, Key, KeyRange, PageLimit, Value, WriteOp};
-use kv_core::txn::Age;
-use kv_core::values::{Lifetime, Only, Op, StringOp};
+use kv_router::{Answer, Call, CallError, TxnOp};
 use kv_task::{CallResult, Store as _};
+use kv_types::access::{Caller, Right};
+use kv_types::id::Timestamp;
+use kv_types::op::{Found, Key, KeyRange, PageLimit, Value, WriteOp};
+use kv_types::txn::Age;
+use kv_types::values::{Lifetime, Only, Op, StringOp};
 
 use super::model::{Asked, End, Event};
 use super::{AREA_COUNT, RATE, USER_COUNT, login, prefix};

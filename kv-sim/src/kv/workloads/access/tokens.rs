@@ -5,12 +5,12 @@
 
 use std::time::Duration;
 
-use kv_core::access::{AccessChange, AccessView, Caller, Login, PasswordHash, login_token_name};
-use kv_core::client::{Answer, Call};
-use kv_core::cluster::ClusterMap;
-use kv_core::op::{Key, Value, WriteOp};
-use kv_core::time::Instant;
+use kv_router::{Answer, Call};
 use kv_task::{CallResult, Store as _};
+use kv_types::access::{AccessChange, AccessView, Caller, Login, PasswordHash, login_token_name};
+use kv_types::cluster::ClusterMap;
+use kv_types::op::{Key, Value, WriteOp};
+use kv_types::time::Instant;
 
 use super::tenants::has_passed;
 use super::{close, decide, until_stored};

@@ -9,12 +9,12 @@ mod redis;
 
 use std::time::Duration;
 
-use kv_core::client::{Call, CallError};
-use kv_core::id::KeyspaceId;
-use kv_core::op::Key;
-use kv_core::values::{HashOp, Op, Output};
+use kv_router::{Call, CallError};
 use kv_sql::{Engine, Session};
 use kv_task::{Attempts, Store as _, StoreError, Transaction, answer, transact};
+use kv_types::id::KeyspaceId;
+use kv_types::op::Key;
+use kv_types::values::{HashOp, Op, Output};
 
 use crate::engine::{Boot, Completion, Draw as _, Rng};
 use crate::kv::clients::caller::Caller;

@@ -11,12 +11,12 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use kv_core::client::{Call, CallError, TxnHandle, TxnOp};
-use kv_core::id::ShardId;
-use kv_core::op::Key;
-use kv_core::ring;
-use kv_core::txn::{AbortReason, Age};
+use kv_router::{Call, CallError, TxnHandle, TxnOp};
 use kv_task::{CallResult, Store as _, join_all};
+use kv_types::id::ShardId;
+use kv_types::op::Key;
+use kv_types::ring;
+use kv_types::txn::{AbortReason, Age};
 
 use super::rings::RingEvent;
 use crate::engine::{Boot, Completion, Draw};

@@ -4,7 +4,7 @@ use std::any::Any;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use kv_core::id::ShardId;
+use kv_types::id::ShardId;
 
 use crate::engine::{Check, Measures};
 use crate::kv::checks::timeline::Timeline;

@@ -1,8 +1,8 @@
 //! That rings are judged by how long they stood, and who broke them.
 
-use kv_core::id::{ShardId, Term};
 use kv_core::node::Event;
 use kv_core::raft::Role;
+use kv_types::id::{ShardId, Term};
 
 use super::rings::{Ring, RingEvent, Rings, judge};
 use crate::engine::{CheckVerdict, FaultEdge, FaultKind, ProcessId};

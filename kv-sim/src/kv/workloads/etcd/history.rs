@@ -3,18 +3,18 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use kv_core::access::UserId;
-use kv_core::client::Call;
-use kv_core::etcd::{Op, Retention};
-use kv_core::feed::{Feed, Position};
-use kv_core::id::Timestamp;
-use kv_core::keyspace::{KeyspaceChange, Setting};
-use kv_core::revision;
 use kv_etcd::messages::{
     CompactionRequest, RangeRequest, RangeResponse, WatchCreateRequest, WatchRequest, WatchResponse,
 };
 use kv_etcd::{Hub, Peer, Result, Status};
+use kv_router::Call;
 use kv_task::{Store as _, race};
+use kv_types::access::UserId;
+use kv_types::etcd::{Op, Retention};
+use kv_types::feed::{Feed, Position};
+use kv_types::id::Timestamp;
+use kv_types::keyspace::{KeyspaceChange, Setting};
+use kv_types::revision;
 
 use super::{Client, KEYS, model};
 use crate::engine::Draw as _;

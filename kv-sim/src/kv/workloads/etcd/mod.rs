@@ -15,17 +15,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use kv_core::access::UserId;
-use kv_core::client::Call;
-use kv_core::id::KeyspaceId;
-use kv_core::revision;
 use kv_etcd::messages::{
     CampaignRequest, Lease, LeaseGrantRequest, LeaseTimeToLiveRequest, PutRequest, RangeRequest,
     RangeResponse, ResponseHeader, TxnRequest, TxnResponse, WatchCreateRequest,
 };
 use kv_etcd::{Hub, Limits, Memory, Replica, Result, Session, Status};
+use kv_router::Call;
 use kv_task::etcd::Home;
 use kv_task::{Store as _, answer, catalog, join_all, race};
+use kv_types::access::UserId;
+use kv_types::id::KeyspaceId;
+use kv_types::revision;
 use kv_watch::Leases;
 
 use super::tasks::{self, Proof, Recorder, Store};

@@ -3,15 +3,15 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use kv_core::client::Call;
-use kv_core::id::KeyspaceId;
-use kv_core::keyspace::KeyspaceChange;
-use kv_core::op::{Expect, Key, Value, WriteOp};
-use kv_core::revision::{self, Header};
-use kv_core::txn::{Age, TxnWrite};
 use kv_etcd::messages::Lease;
 use kv_etcd::{Result, Status};
+use kv_router::Call;
 use kv_task::{Attempts, Store as _, answer, catalog, transact};
+use kv_types::id::KeyspaceId;
+use kv_types::keyspace::KeyspaceChange;
+use kv_types::op::{Expect, Key, Value, WriteOp};
+use kv_types::revision::{self, Header};
+use kv_types::txn::{Age, TxnWrite};
 use kv_watch::Leases;
 
 use super::{Client, KEYS, Oracle, Store, TTL};

@@ -3,15 +3,15 @@
 use std::fmt::Debug;
 use std::sync::Mutex;
 
-use kv_core::client::Call;
-use kv_core::feed::{Feed, Position, Question};
-use kv_core::id::Timestamp;
-use kv_core::op::{Expect, Found, Key, KeyRange, PageLimit, Row, Value, WriteOp};
-use kv_core::revision::{self, Header};
 use kv_etcd::messages::KeyValue;
 use kv_etcd::{Result, Status};
+use kv_router::Call;
 use kv_task::etcd::Home;
 use kv_task::{Store as _, answer};
+use kv_types::feed::{Feed, Position, Question};
+use kv_types::id::Timestamp;
+use kv_types::op::{Expect, Found, Key, KeyRange, PageLimit, Row, Value, WriteOp};
+use kv_types::revision::{self, Header};
 
 use super::CHECK;
 use super::model::State;

@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
-use kv_core::time::Instant;
 use kv_etcd::messages::{
     Empty, KeyValue, WatchCreateRequest, WatchRequest, WatchResponse, event_type,
 };
 use kv_etcd::{Peer, Result, Status};
 use kv_task::Store as _;
+use kv_types::time::Instant;
 
 use super::model::State;
 use super::{KEYS, Oracle, revision_of};

@@ -3,13 +3,13 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use kv_core::client::{Answer, Call};
-use kv_core::eventual::{Action, Effect, Reply, Served, Subject, Token};
-use kv_core::id::KeyspaceId;
-use kv_core::keyspace::{KeyspaceChange, Setting};
-use kv_core::op::Key;
-use kv_core::values::{Expiry, KeyOp, Lifetime, Only, Op, Output, SetOp, StringOp};
+use kv_router::{Answer, Call};
 use kv_task::{CallResult, Store as _};
+use kv_types::eventual::{Action, Effect, Reply, Served, Subject, Token};
+use kv_types::id::KeyspaceId;
+use kv_types::keyspace::{KeyspaceChange, Setting};
+use kv_types::op::Key;
+use kv_types::values::{Expiry, KeyOp, Lifetime, Only, Op, Output, SetOp, StringOp};
 
 use super::{Ended, Event, Intent};
 use crate::engine::{Boot, Draw as _, ProcessId};

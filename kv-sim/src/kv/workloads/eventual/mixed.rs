@@ -4,13 +4,13 @@
 
 use std::time::Duration;
 
-use kv_core::client::{Answer, Call, CallError};
-use kv_core::eventual::{Action, CELL_BYTES_MAX, Reply, Subject, Token};
-use kv_core::id::{Address, KeyspaceId, Timestamp};
-use kv_core::keyspace::{Keyspace, KeyspaceChange, Setting};
-use kv_core::op::{Direction, KEY_BYTES_MAX, Key, KeyRange, PageLimit};
-use kv_core::values::{End, HashOp, Kind, Lifetime, ListOp, Only, Op, SetOp, StringOp};
+use kv_router::{Answer, Call, CallError};
 use kv_task::Store as _;
+use kv_types::eventual::{Action, CELL_BYTES_MAX, Reply, Subject, Token};
+use kv_types::id::{Address, KeyspaceId, Timestamp};
+use kv_types::keyspace::{Keyspace, KeyspaceChange, Setting};
+use kv_types::op::{Direction, KEY_BYTES_MAX, Key, KeyRange, PageLimit};
+use kv_types::values::{End, HashOp, Kind, Lifetime, ListOp, Only, Op, SetOp, StringOp};
 
 use crate::engine::{Boot, Draw as _, FaultKind, ProcessId, Rng};
 use crate::kv::checks::plain::{self, KINDS};

@@ -8,8 +8,8 @@ mod mixed;
 mod model;
 
 use bytes::Bytes;
-use kv_core::eventual::Served;
-use kv_core::op::Key;
+use kv_types::eventual::Served;
+use kv_types::op::Key;
 
 use crate::engine::Boot;
 use crate::kv::clients::caller::Caller;

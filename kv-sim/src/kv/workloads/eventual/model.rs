@@ -8,12 +8,12 @@ use std::any::Any;
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use kv_core::eventual::{AHEAD_MS_MAX, Action, Cell, Effect};
-use kv_core::id::{NodeId, Timestamp};
 use kv_core::node;
-use kv_core::op::Key;
 use kv_core::tables::SortedMap;
-use kv_core::values::{Op, Output, SetOp, StringOp};
+use kv_types::eventual::{AHEAD_MS_MAX, Action, Cell, Effect};
+use kv_types::id::{NodeId, Timestamp};
+use kv_types::op::Key;
+use kv_types::values::{Op, Output, SetOp, StringOp};
 
 use super::{Ended, Event, Intent};
 use crate::engine::{Check, FaultSpec, Operations, ProcessId};

@@ -3,11 +3,11 @@
 
 use std::path::{Path, PathBuf};
 
-use kv_core::client::CallError;
-use kv_core::id::ClusterId;
-use kv_core::keyspace::KeyspaceChange;
-use kv_core::lease;
+use kv_router::CallError;
 use kv_transfer::{Backup, Chain, Cluster, Error, Plan, Restore, Shelf, Sizes};
+use kv_types::id::ClusterId;
+use kv_types::keyspace::KeyspaceChange;
+use kv_types::lease;
 
 use super::connection::Connection;
 use super::model::State;

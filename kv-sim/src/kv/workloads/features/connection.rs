@@ -8,12 +8,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering::Relaxed};
 use std::time::Duration;
 
-use kv_core::access::{Caller, Login};
-use kv_core::client::{Call, CallError, TxnHandle, TxnOp, TxnOptions};
-use kv_core::id::{RequestId, SessionId, Timestamp};
-use kv_core::time::Instant;
-use kv_core::txn::{AbortReason, Age};
+use kv_router::{Call, CallError, TxnHandle, TxnOp, TxnOptions};
 use kv_task::{CallResult, Handle, Host as _, Store, race};
+use kv_types::access::{Caller, Login};
+use kv_types::id::{RequestId, SessionId, Timestamp};
+use kv_types::time::Instant;
+use kv_types::txn::{AbortReason, Age};
 
 use super::{PAUSE, tasks};
 use crate::engine::{Draw as _, Rng};

@@ -5,12 +5,12 @@ use std::ops::Range;
 use std::sync::Mutex;
 
 use bytes::Bytes;
-use kv_core::access::Right;
-use kv_core::client::CallError;
-use kv_core::feed::{Change, Feed, Operation};
-use kv_core::id::Timestamp;
-use kv_core::values::{ErrorKind, Kind};
+use kv_router::CallError;
 use kv_task::{Store as _, StoreError as _};
+use kv_types::access::Right;
+use kv_types::feed::{Change, Feed, Operation};
+use kv_types::id::Timestamp;
+use kv_types::values::{ErrorKind, Kind};
 use kv_watch::{Cursor, Event as WatchEvent, Start, Subject, Watch};
 
 use super::connection::Connection;
@@ -266,10 +266,9 @@ impl Tenant {
     pub(super) async fn resume_watch(&mut self, rng: &mut Rng) -> Result {
         let Some(mut follower) = self.follower.take() else { return Ok(()) };
         let cursor: Cursor = follower.cursor;
-        let stored: String = follower.watch().scoped(cursor).to_string();
+        let stored: String = cursor.to_string();
         let resume = Start::Resume(stored.parse().map_err(CallError::from)?);
-        let start: Start =
-            pick(rng, &[resume, Start::Cursor(cursor), Start::After(cursor.version)]);
+        let start: Start = pick(rng, &[resume, Start::After(cursor.version)]);
         let watch: Watch<Connection> =
             match self.begin_watch(self.admin.unreliable(rng, 100), &follower.subject, start).await
             {

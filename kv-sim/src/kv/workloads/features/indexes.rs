@@ -4,14 +4,14 @@ use std::ops::{Bound, RangeBounds as _};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use kv_core::access::Right;
-use kv_core::client::CallError;
-use kv_core::id::KeyspaceId;
-use kv_core::index::{Lookup, Shape};
-use kv_core::values::ErrorKind;
 use kv_index::Reader;
+use kv_router::CallError;
 use kv_sql::Engine;
 use kv_task::catalog;
+use kv_types::access::Right;
+use kv_types::id::KeyspaceId;
+use kv_types::index::{Lookup, Shape};
+use kv_types::values::ErrorKind;
 
 use super::connection::Connection;
 use super::model::Draft;

@@ -1,14 +1,14 @@
 //! The tenant's keyspace: its settings and tables, and what must survive a drop.
 
-use kv_core::access::Right;
-use kv_core::client::{Call, CallError};
-use kv_core::id::KeyspaceId;
-use kv_core::keyspace::{KeyspaceChange, Setting};
-use kv_core::lease::LeaseId;
-use kv_core::op::{Key, Value, WriteOp};
-use kv_core::values::{ErrorKind, Head};
+use kv_router::{Call, CallError};
 use kv_sql::{Engine, Error};
 use kv_task::{Store as _, answer, catalog};
+use kv_types::access::Right;
+use kv_types::id::KeyspaceId;
+use kv_types::keyspace::{KeyspaceChange, Setting};
+use kv_types::lease::LeaseId;
+use kv_types::op::{Key, Value, WriteOp};
+use kv_types::values::{ErrorKind, Head};
 
 use super::indexes::COLUMN_LISTS;
 use super::model::Definitions;

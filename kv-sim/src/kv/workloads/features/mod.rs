@@ -25,13 +25,13 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use bytes::Bytes;
-use kv_core::client::CallError;
-use kv_core::id::KeyspaceId;
-use kv_core::keyspace::KeyspaceChange;
-use kv_core::op::Key;
-use kv_core::values::ErrorKind;
+use kv_router::CallError;
 use kv_sql::Engine;
 use kv_task::{Store as _, StoreError as _, catalog, race};
+use kv_types::id::KeyspaceId;
+use kv_types::keyspace::KeyspaceChange;
+use kv_types::op::Key;
+use kv_types::values::ErrorKind;
 use kv_watch::Leases;
 
 use crate::engine::{Boot, Draw as _, FaultKind, Rng};

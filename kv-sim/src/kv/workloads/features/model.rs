@@ -5,11 +5,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use kv_core::access::Right;
-use kv_core::feed::{Feed, Operation};
-use kv_core::id::Timestamp;
-use kv_core::lease::LeaseId;
-use kv_core::values::{
+use kv_types::access::Right;
+use kv_types::feed::{Feed, Operation};
+use kv_types::id::Timestamp;
+use kv_types::lease::LeaseId;
+use kv_types::values::{
     ErrorKind, Expiry, HashOp, KeyOp, Kind, Lifetime, Number, Only, Op, Output, StringOp, When,
 };
 

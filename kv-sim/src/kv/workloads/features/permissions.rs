@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use kv_core::access::{AccessChange, Caller, Login, Right, UserId};
-use kv_core::client::Call;
-use kv_core::keyspace::KeyspaceChange;
-use kv_core::lease::LeaseId;
+use kv_router::Call;
 use kv_task::{Store as _, answer};
+use kv_types::access::{AccessChange, Caller, Login, Right, UserId};
+use kv_types::keyspace::KeyspaceChange;
+use kv_types::lease::LeaseId;
 
 use super::connection::Connection;
 use super::{PAUSE, Result, Stop, Tenant, ensure_eq, is_denial, pick};

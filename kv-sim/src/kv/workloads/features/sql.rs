@@ -3,10 +3,10 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use kv_core::access::Right;
-use kv_core::index::Scalar;
-use kv_core::values::{ErrorKind, HashOp, Lifetime, Only, Op, StringOp};
 use kv_sql::{Error, Session};
+use kv_types::access::Right;
+use kv_types::index::Scalar;
+use kv_types::values::{ErrorKind, HashOp, Lifetime, Only, Op, StringOp};
 
 use super::connection::Connection;
 use super::model::{Draft, Entry, Outcome};

@@ -7,12 +7,12 @@ use std::sync::Mutex;
 use std::time::Duration;
 
 use bytes::Bytes;
-use kv_core::client::{Call, CallError};
-use kv_core::id::{KeyspaceId, Timestamp};
-use kv_core::lease::LeaseId;
-use kv_core::op::{Direction, Key, KeyRange, PageLimit, Row};
-use kv_core::values::{HashOp, Head, Op, Output};
+use kv_router::{Call, CallError};
 use kv_task::{Store as _, StoreError as _, answer, catalog, join_all, mismatch, race};
+use kv_types::id::{KeyspaceId, Timestamp};
+use kv_types::lease::LeaseId;
+use kv_types::op::{Direction, Key, KeyRange, PageLimit, Row};
+use kv_types::values::{HashOp, Head, Op, Output};
 
 use super::connection::LOST_RESPONSE;
 use super::feeds::Event;

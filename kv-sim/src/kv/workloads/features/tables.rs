@@ -3,9 +3,9 @@
 use std::cmp::Ordering;
 
 use bytes::Bytes;
-use kv_core::id::KeyspaceId;
-use kv_core::index::{Column, ColumnType, Scalar, Shape, Source};
-use kv_core::op::Key;
+use kv_types::id::KeyspaceId;
+use kv_types::index::{Column, ColumnType, Scalar, Shape, Source};
+use kv_types::op::Key;
 
 use super::model::{Content, Entry, State};
 use super::pick;

@@ -3,16 +3,16 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use kv_core::access::{Right, UserId};
-use kv_core::client::{Answer, Call, TxnHandle, TxnOp};
-use kv_core::id::Timestamp;
-use kv_core::lease::LeaseId;
-use kv_core::op::{Expect, Key, Value, WriteOp, WriteResult};
-use kv_core::txn::TxnWrite;
-use kv_core::values::{
+use kv_router::{Answer, Call, TxnHandle, TxnOp};
+use kv_task::{Handle as _, Store as _, answer, join_all, mismatch};
+use kv_types::access::{Right, UserId};
+use kv_types::id::Timestamp;
+use kv_types::lease::LeaseId;
+use kv_types::op::{Expect, Key, Value, WriteOp, WriteResult};
+use kv_types::txn::TxnWrite;
+use kv_types::values::{
     ErrorKind, Expiry, HashOp, KeyOp, Lifetime, Number, Only, Op, Output, StringOp, When,
 };
-use kv_task::{Handle as _, Store as _, answer, join_all, mismatch};
 use kv_watch::Leases;
 
 use super::connection::Connection;

@@ -9,16 +9,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use kv_core::client::{Answer, Call, CallError};
-use kv_core::id::KeyspaceId;
-use kv_core::index::{
+use kv_index::Reader;
+use kv_router::{Answer, Call, CallError};
+use kv_task::{Store as _, StoreError as _};
+use kv_types::id::KeyspaceId;
+use kv_types::index::{
     Build, Column, ColumnType, Lookup, Scalar, SchemaChange, SchemaView, Shape, Source,
 };
-use kv_core::keyspace::KeyspaceChange;
-use kv_core::op::{Key, Value, WriteOp};
-use kv_core::values::{ErrorKind, HashOp, Only, Op};
-use kv_index::Reader;
-use kv_task::{Store as _, StoreError as _};
+use kv_types::keyspace::KeyspaceChange;
+use kv_types::op::{Key, Value, WriteOp};
+use kv_types::values::{ErrorKind, HashOp, Only, Op};
 
 use super::tasks::{self, Proof, Recorder, Store};
 use crate::engine::{Boot, Draw as _, Rng};

@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use kv_core::client::{Answer, Call, CallError};
-use kv_core::id::{KeyspaceId, Timestamp};
-use kv_core::index::{Lookup, SchemaView, Shape, Source};
-use kv_core::op::{Key, KeyRange, PageLimit, Value};
-use kv_core::values::{HashOp, Op, Output};
+use kv_router::{Answer, Call, CallError};
 use kv_task::{Store as _, join_all};
+use kv_types::id::{KeyspaceId, Timestamp};
+use kv_types::index::{Lookup, SchemaView, Shape, Source};
+use kv_types::op::{Key, KeyRange, PageLimit, Value};
+use kv_types::values::{HashOp, Op, Output};
 
 use super::tasks::Store;
 use crate::engine::{Draw as _, Rng};

@@ -4,14 +4,14 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
-use kv_core::client::{Answer, Call, CallError, TxnHandle, TxnOp};
-use kv_core::id::{KeyspaceId, Timestamp};
-use kv_core::index::{Lookup, SchemaView};
-use kv_core::op::{Expect, Key, Value, WriteOp, WriteResult};
-use kv_core::txn::{Age, TxnWrite};
-use kv_core::values::{ErrorKind, Expiry, HashOp, KeyOp, Only, Op, When};
 use kv_index::{Hits, Reader};
+use kv_router::{Answer, Call, CallError, TxnHandle, TxnOp};
 use kv_task::{Store as _, StoreError as _};
+use kv_types::id::{KeyspaceId, Timestamp};
+use kv_types::index::{Lookup, SchemaView};
+use kv_types::op::{Expect, Key, Value, WriteOp, WriteResult};
+use kv_types::txn::{Age, TxnWrite};
+use kv_types::values::{ErrorKind, Expiry, HashOp, KeyOp, Only, Op, When};
 
 use super::model::{self, COLD_PER_KEY, Design, Question, Record};
 use super::tasks::Store;
@@ -110,7 +110,6 @@ impl Program {
             Design::all().into_iter().find(|design| finished(&view, *design).is_none());
         let name: String = missing.unwrap_or(design).name();
         if let Some(design) = missing {
-            // Below level 3 the cluster must reject the boolean column.
             let design = Design { has_boolean: self.rng.chance(500_000), ..design }.as_in(&view);
             let records = self.records(design, tasks::timestamp(&self.store).await?).await?;
             // Sometimes the build is to meet them.

@@ -4,17 +4,17 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
-use kv_core::client::CallError;
-use kv_core::id::KeyspaceId;
-use kv_core::keyspace::{KeyspaceChange, Keyspaces, Setting};
-use kv_core::op::Key;
-use kv_core::ring;
-use kv_core::values::{
+use kv_router::CallError;
+use kv_task::{Store as _, StoreError as _};
+use kv_types::id::KeyspaceId;
+use kv_types::keyspace::{KeyspaceChange, Keyspaces, Setting};
+use kv_types::op::Key;
+use kv_types::ring;
+use kv_types::values::{
     Done, ErrorKind, HashOp, KeyOp, Kind, Lifetime, Number, Only, Op, SetOp, SortedOp, StringOp,
     When,
 };
-use kv_core::wire::Refusal;
-use kv_task::{Store as _, StoreError as _};
+use kv_types::wire::Refusal;
 
 use super::model::Fact;
 use super::{Client, Result};

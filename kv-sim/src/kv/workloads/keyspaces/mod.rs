@@ -13,13 +13,13 @@ mod worker;
 use std::time::Duration;
 
 use bytes::Bytes;
-use kv_core::client::{Answer, Call, CallError};
-use kv_core::id::Timestamp;
-use kv_core::keyspace::{self, KeyspaceChange};
-use kv_core::op::{Key, Value};
-use kv_core::txn::{Age, TxnWrite};
-use kv_core::values::{Done, Op, Output};
+use kv_router::{Answer, Call, CallError};
 use kv_task::Store as _;
+use kv_types::id::Timestamp;
+use kv_types::keyspace::{self, KeyspaceChange};
+use kv_types::op::{Key, Value};
+use kv_types::txn::{Age, TxnWrite};
+use kv_types::values::{Done, Op, Output};
 
 use super::tasks::{self, Store};
 use crate::engine::{Boot, Draw as _, FaultKind, Rng};

@@ -6,10 +6,10 @@
 use std::any::Any;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use kv_core::id::{KeyspaceId, Timestamp};
-use kv_core::op::{Found, Key};
 use kv_core::tables::SortedMap;
-use kv_core::values::{ErrorKind, Moment, Op, Output};
+use kv_types::id::{KeyspaceId, Timestamp};
+use kv_types::op::{Found, Key};
+use kv_types::values::{ErrorKind, Moment, Op, Output};
 
 use super::has_any;
 use super::tasks::Recorder;

@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use kv_core::id::KeyspaceId;
-use kv_core::keyspace::{Keyspace, KeyspaceChange, Setting};
-use kv_core::time::Instant;
-use kv_core::values::ErrorKind;
 use kv_task::{Store as _, StoreError as _};
+use kv_types::id::KeyspaceId;
+use kv_types::keyspace::{Keyspace, KeyspaceChange, Setting};
+use kv_types::time::Instant;
+use kv_types::values::ErrorKind;
 
 use super::model::{Fact, Settings};
 use super::{Client, SHARED, has_any};

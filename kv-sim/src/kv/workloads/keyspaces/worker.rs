@@ -3,12 +3,12 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use kv_core::client::{Answer, Call, CallError};
-use kv_core::id::{KeyspaceId, Timestamp};
-use kv_core::op::{Direction, Key, KeyRange, PageLimit};
-use kv_core::values::{Done, ErrorKind, Head, KeyOp, Kind, Lifetime, Moment, Op, Output};
-use kv_core::wire::Refusal;
+use kv_router::{Answer, Call, CallError};
 use kv_task::{Store as _, StoreError as _};
+use kv_types::id::{KeyspaceId, Timestamp};
+use kv_types::op::{Direction, Key, KeyRange, PageLimit};
+use kv_types::values::{Done, ErrorKind, Head, KeyOp, Kind, Lifetime, Moment, Op, Output};
+use kv_types::wire::Refusal;
 
 use super::model::{Fact, Ran};
 use super::{Client, Result, SHARED, tasks};

@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
-use kv_core::client::{Call, TxnHandle, TxnOp};
-use kv_core::id::KeyspaceId;
-use kv_core::keyspace::{KeyspaceChange, Setting};
-use kv_core::lease::LeaseId;
-use kv_core::op::{Key, Value, WriteOp};
-use kv_core::txn::Age;
+use kv_router::{Call, TxnHandle, TxnOp};
 use kv_task::{Store as _, answer, catalog};
+use kv_types::id::KeyspaceId;
+use kv_types::keyspace::{KeyspaceChange, Setting};
+use kv_types::lease::LeaseId;
+use kv_types::op::{Key, Value, WriteOp};
+use kv_types::txn::Age;
 use kv_watch::Leases;
 
 use super::tasks::{self, Proof, Store};

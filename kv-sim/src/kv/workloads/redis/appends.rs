@@ -5,8 +5,8 @@ use std::any::Any;
 use std::fmt::Write as _;
 
 use kv_check::Workload as Model;
-use kv_core::op::Key;
 use kv_gate::{ClientId, Reply};
+use kv_types::op::Key;
 
 use super::{Miss, Port, Program, checked, spawn, words};
 use crate::engine::{Boot, Check, Draw, Operations, Outbox, ProcessId, Rng};

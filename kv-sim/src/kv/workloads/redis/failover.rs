@@ -11,9 +11,9 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use kv_core::node::Status;
-use kv_core::time::Instant;
-use kv_core::wire::{self, ClientRequest, Frame, RequestFrame};
 use kv_gate::{ClientId, IsolationDetector, LEADER_WAIT_DEFAULT, Reply, Sentinel};
+use kv_types::time::Instant;
+use kv_types::wire::{self, ClientRequest, Frame, RequestFrame};
 
 use super::{MILLISECOND, Miss, Port, Program, checked, encoded, spawn};
 use crate::engine::{Boot, Check, FaultKind, Operations, Outbox, ProcessId};

@@ -3,12 +3,12 @@
 use std::fmt::Debug;
 use std::time::Duration;
 
-use kv_core::client::RouterInput;
-use kv_core::op::Key;
-use kv_core::time::Instant;
-use kv_core::wire::ClientReply;
 use kv_gate::{ClientId, Config, Reply};
+use kv_router::RouterInput;
 use kv_task::Host as _;
+use kv_types::op::Key;
+use kv_types::time::Instant;
+use kv_types::wire::ClientReply;
 
 use super::Port;
 use crate::engine::{Boot, Outbox, ProcessId};

@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use kv_core::node::Status;
-use kv_core::wire::Context;
 use kv_gate::{ClientId, Config, Gate, Output, Reply};
+use kv_types::wire::Context;
 
 use super::{latencies, request};
 use crate::engine::{Completion, Kind, Outbox, Rng};

@@ -4,8 +4,8 @@
 use std::any::Any;
 use std::collections::{BTreeMap, BTreeSet};
 
-use kv_core::op::Key;
 use kv_gate::ClientId;
+use kv_types::op::Key;
 
 use super::{Miss, Port, Program, checked, spawn, words};
 use crate::engine::{Boot, Check, Draw, Operations, Outbox, Rng};

@@ -2,8 +2,8 @@
 
 use std::any::Any;
 
-use kv_core::id::{ShardId, Timestamp};
 use kv_gate::Reply;
+use kv_types::id::{ShardId, Timestamp};
 
 use super::MILLISECOND;
 use super::connections::Exchange;

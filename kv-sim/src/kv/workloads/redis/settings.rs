@@ -6,12 +6,12 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use kv_core::client::{Call, CallError};
-use kv_core::keyspace::{KeyspaceChange, Setting};
-use kv_core::op::{Key, Value, WriteOp};
 use kv_gate::{ClientId, Reply};
+use kv_router::{Call, CallError};
 use kv_sql::Engine;
 use kv_task::{Store as _, answer, catalog};
+use kv_types::keyspace::{KeyspaceChange, Setting};
+use kv_types::op::{Key, Value, WriteOp};
 
 use super::{MILLISECOND, Port, Program, name_of, spawn, words};
 use crate::engine::{Boot, Completion, Draw as _, Outbox, Rng, Violation};

@@ -7,11 +7,11 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use kv_core::client::Call;
-use kv_core::index::{Column, ColumnType, Shape, Source};
-use kv_core::op::{Key, Value, WriteOp};
 use kv_gate::Reply;
+use kv_router::Call;
 use kv_task::Store as _;
+use kv_types::index::{Column, ColumnType, Shape, Source};
+use kv_types::op::{Key, Value, WriteOp};
 
 use super::connections::{Connections, Exchange, Plan, Planner};
 use super::record::{Record, Run};

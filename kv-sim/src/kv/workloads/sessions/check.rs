@@ -16,11 +16,11 @@
 use std::any::Any;
 use std::collections::{BTreeMap, BTreeSet};
 
-use kv_core::id::{ShardId, Timestamp};
 use kv_core::node::Event;
-use kv_core::op::{Found, Key, Value};
 use kv_core::raft::Role;
-use kv_core::ring;
+use kv_types::id::{ShardId, Timestamp};
+use kv_types::op::{Found, Key, Value};
+use kv_types::ring;
 
 use super::{Freshness, SessionEnd, SessionEvent, SessionOp};
 use crate::engine::{Check, FaultKind, FaultSpec, Operations, ProcessId};

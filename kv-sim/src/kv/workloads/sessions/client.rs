@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
-use kv_core::client::{Answer, Call, CallError, Level};
-use kv_core::id::Timestamp;
-use kv_core::op::{Key, Value, WriteOp, WriteResult};
-use kv_core::time::Instant;
-use kv_core::txn::{Age, TxnWrite};
+use kv_router::{Answer, Call, CallError};
 use kv_task::{CallResult, Host as _, Store as _};
+use kv_types::id::Timestamp;
+use kv_types::op::{Key, Value, WriteOp, WriteResult};
+use kv_types::time::Instant;
+use kv_types::txn::{Age, TxnWrite};
 
 use super::{Freshness, SessionEnd, SessionEvent, SessionOp};
 use crate::engine::{Boot, Draw, ProcessId, Rng};
@@ -128,11 +128,12 @@ fn call(op: &SessionOp, now: Instant) -> Call {
         SessionOp::Read { key, freshness } => match *freshness {
             Freshness::Linearizable => Call::Get { key: key.clone() },
             Freshness::Sequential => {
-                Call::GetReplica { key: key.clone(), level: Level::Sequential }
+                Call::GetReplica { key: key.clone(), level: kv_router::Freshness::Sequential }
             }
-            Freshness::Stale(max_age) => {
-                Call::GetReplica { key: key.clone(), level: Level::Stale { max_age } }
-            }
+            Freshness::Stale(max_age) => Call::GetReplica {
+                key: key.clone(),
+                level: kv_router::Freshness::Stale { max_age },
+            },
         },
     }
 }

@@ -21,8 +21,8 @@ mod tests;
 
 use std::time::Duration;
 
-use kv_core::id::Timestamp;
-use kv_core::op::{Found, Key};
+use kv_types::id::Timestamp;
+use kv_types::op::{Found, Key};
 
 use crate::engine::{Boot, ProcessId};
 use crate::kv::clients::caller::Caller;

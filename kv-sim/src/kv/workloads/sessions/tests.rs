@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use kv_core::id::{ShardId, Term, Timestamp};
 use kv_core::node::Event;
-use kv_core::op::{Found, Key, Value};
 use kv_core::raft::Role;
-use kv_core::ring;
+use kv_types::id::{ShardId, Term, Timestamp};
+use kv_types::op::{Found, Key, Value};
+use kv_types::ring;
 
 use super::check::SessionRecorder;
 use super::{Freshness, SessionEnd, SessionEvent, SessionOp};

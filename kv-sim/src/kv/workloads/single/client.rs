@@ -5,10 +5,10 @@
 
 use std::collections::BTreeMap;
 
-use kv_core::client::{Answer, Call, CallError};
-use kv_core::id::{RequestId, SessionId, Timestamp};
-use kv_core::op::{Expect, Found, Key, Value, WriteOp, WriteResult};
+use kv_router::{Answer, Call, CallError};
 use kv_task::{CallResult, Store as _};
+use kv_types::id::{RequestId, SessionId, Timestamp};
+use kv_types::op::{Expect, Found, Key, Value, WriteOp, WriteResult};
 
 use super::history::KeyEvent;
 use crate::engine::{Boot, Draw, Rng};

@@ -6,8 +6,8 @@ use std::collections::BTreeMap;
 use kv_check::{
     EventKind, Expect as CheckExpect, History as Events, MicroOp, Model, Observed, Process, Verdict,
 };
-use kv_core::client::{Answer, Call, CallError};
-use kv_core::op::{Expect, Found, Key, Value, WriteOp, WriteResult};
+use kv_router::{Answer, Call, CallError};
+use kv_types::op::{Expect, Found, Key, Value, WriteOp, WriteResult};
 
 use crate::engine::{Check, FaultKind, Operations};
 use crate::kv::checks::timeline::Timeline;

@@ -6,13 +6,13 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use kv_core::client::{Call, CallError, TxnOp};
-use kv_core::id::{KeyspaceId, Timestamp};
-use kv_core::op::Key;
-use kv_core::txn::Age;
-use kv_core::values::{Expiry, HashOp, KeyOp, Lifetime, Only, Op, StringOp, When};
+use kv_router::{Call, CallError, TxnOp};
 use kv_sql::{Engine, Error, Session};
 use kv_task::Store as _;
+use kv_types::id::{KeyspaceId, Timestamp};
+use kv_types::op::Key;
+use kv_types::txn::Age;
+use kv_types::values::{Expiry, HashOp, KeyOp, Lifetime, Only, Op, StringOp, When};
 
 use super::{Proof, Recorder, Result, Store, set_up, tasks};
 use crate::engine::{Boot, Draw as _, Rng};

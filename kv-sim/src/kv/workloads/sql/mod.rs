@@ -13,13 +13,13 @@ mod writes;
 
 use std::time::Duration;
 
-use kv_core::client::Call;
-use kv_core::id::KeyspaceId;
-use kv_core::index::Scalar;
-use kv_core::op::Key;
-use kv_core::values::{ErrorKind, Expiry, KeyOp, Op, When};
+use kv_router::Call;
 use kv_sql::{Engine, Error, Session};
 use kv_task::{Store as _, StoreError as _};
+use kv_types::id::KeyspaceId;
+use kv_types::index::Scalar;
+use kv_types::op::Key;
+use kv_types::values::{ErrorKind, Expiry, KeyOp, Op, When};
 
 use super::tasks::{self, Event, Proof, Recorder, Store};
 use crate::engine::{Boot, Draw as _, Rng};
@@ -37,7 +37,7 @@ pub(super) use writers::Writers;
 /// The amount of each account at the beginning.
 const BALANCE: i64 = 100;
 
-type Result<T = ()> = std::result::Result<T, Error<kv_core::client::CallError>>;
+type Result<T = ()> = std::result::Result<T, Error<kv_router::CallError>>;
 
 /// The workload `sql`.
 #[derive(Debug)]

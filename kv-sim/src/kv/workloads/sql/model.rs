@@ -2,12 +2,12 @@
 
 use std::collections::BTreeMap;
 
-use kv_core::client::{Answer, Call, CallError};
-use kv_core::id::Timestamp;
-use kv_core::index::Scalar;
-use kv_core::op::Key;
-use kv_core::values::{HashOp, Op, Output, StringOp};
+use kv_router::{Answer, Call, CallError};
 use kv_task::{Store as _, join_all};
+use kv_types::id::Timestamp;
+use kv_types::index::Scalar;
+use kv_types::op::Key;
+use kv_types::values::{HashOp, Op, Output, StringOp};
 use serde_json::Value;
 
 use super::Store;

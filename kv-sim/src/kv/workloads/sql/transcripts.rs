@@ -2,11 +2,11 @@
 //!
 //! Each session has a new keyspace. All results must match up to the first error that reports an outage.
 
-use kv_core::client::{Call, CallError};
-use kv_core::index::Scalar;
-use kv_core::keyspace::KeyspaceChange;
+use kv_router::{Call, CallError};
 use kv_sql::{Engine, Error, Session};
 use kv_task::{Store as _, StoreError as _, answer};
+use kv_types::index::Scalar;
+use kv_types::keyspace::KeyspaceChange;
 
 use super::Result;
 use crate::engine::{Boot, Draw as _, Rng};
@@ -70,7 +70,7 @@ async fn replay(store: &Store, engine: &Engine, keyspace: &str, steps: &[Step]) 
             Err(Error::Mistake(_)) => "mistake".into(),
             Err(Error::Store(
                 CallError::OutcomeForgotten { .. }
-                | CallError::Refused(kv_core::wire::Refusal::NoSpace { .. }),
+                | CallError::Refused(kv_types::wire::Refusal::NoSpace { .. }),
             )) => return None,
             Err(error) if error.may_pass() => return None,
             Err(error) => {

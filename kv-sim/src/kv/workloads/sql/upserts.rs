@@ -7,10 +7,10 @@
 use std::pin::Pin;
 use std::time::Duration;
 
-use kv_core::id::KeyspaceId;
-use kv_core::values::ErrorKind;
 use kv_sql::{Engine, Session};
 use kv_task::{Store as _, StoreError as _, join_all};
+use kv_types::id::KeyspaceId;
+use kv_types::values::ErrorKind;
 
 use super::{Proof, Recorder, Result, Store, set_up, tasks};
 use crate::engine::{Boot, Draw as _, Rng};

@@ -2,8 +2,8 @@
 //!
 //! No statement may be the victim of a deadlock, even if its retry would hide that.
 
-use kv_core::id::KeyspaceId;
 use kv_sql::{Engine, Session};
+use kv_types::id::KeyspaceId;
 
 use super::{Event, Proof, Recorder, Result, Store, set_up, tasks};
 use crate::engine::{Boot, Draw as _, Rng};

@@ -6,12 +6,12 @@
 
 use std::collections::BTreeMap;
 
-use kv_core::client::{Call, CallError};
-use kv_core::id::Timestamp;
-use kv_core::op::Key;
-use kv_core::values::{HashOp, Lifetime, Only, Op, Output, StringOp};
+use kv_router::{Call, CallError};
 use kv_sql::{Error, Session};
 use kv_task::{Store as _, answer, join_all};
+use kv_types::id::Timestamp;
+use kv_types::op::Key;
+use kv_types::values::{HashOp, Lifetime, Only, Op, Output, StringOp};
 use serde_json::{Value, json};
 
 use super::model::{Condition, Record, Table};

@@ -3,16 +3,16 @@
 use std::ops::Range;
 use std::time::Duration;
 
-use kv_core::client::{Answer, Call};
-use kv_core::id::{Epoch, KeyspaceId, RequestId, SessionId, ShardId, Timestamp};
-use kv_core::keyspace::KeyspaceChange;
-use kv_core::op::{Key, KeyRange, PageLimit, Value, WriteOp};
-use kv_core::ring;
 use kv_core::tables::SortedMap;
-use kv_core::time::Instant;
-use kv_core::txn::{Age, Grant, LockMode, Part, TxnId, TxnWrite};
-use kv_core::wire::{ClientReply, ClientRequest, TxnReply, TxnRequest, TxnStep};
+use kv_router::{Answer, Call};
 use kv_task::Store as _;
+use kv_types::id::{Epoch, KeyspaceId, RequestId, SessionId, ShardId, Timestamp};
+use kv_types::keyspace::KeyspaceChange;
+use kv_types::op::{Key, KeyRange, PageLimit, Value, WriteOp};
+use kv_types::ring;
+use kv_types::time::Instant;
+use kv_types::txn::{Age, Grant, LockMode, Part, TxnId, TxnWrite};
+use kv_types::wire::{ClientReply, ClientRequest, TxnReply, TxnRequest, TxnStep};
 
 use super::Result;
 use super::tasks::{self, Store};

@@ -2,20 +2,20 @@
 
 use std::time::Duration;
 
-use kv_core::id::{Epoch, RequestId, SessionId, ShardId, Term};
 use kv_core::locks::WAITERS_PER_KEY_MAX;
-use kv_core::machine::Fetch;
-use kv_core::op::{Key, KeyRange, PageLimit};
-use kv_core::txn::AbortReason::{GivenUp, LeaderChanged, LockTimeout, LocksLost, TooOld};
-use kv_core::txn::LockMode::{Exclusive, Shared};
-use kv_core::txn::{Grant, Part, RANGES_PER_SHARD_MAX};
-use kv_core::wire::ClientReply::{Refused, Txn, Written};
-use kv_core::wire::Refusal::{InvalidStep, Overloaded, SessionExpired, TooLarge, WrongShard};
-use kv_core::wire::TxnReply::{
+use kv_types::id::{Epoch, RequestId, SessionId, ShardId, Term};
+use kv_types::op::{Key, KeyRange, PageLimit};
+use kv_types::read::Fetch;
+use kv_types::txn::AbortReason::{GivenUp, LeaderChanged, LockTimeout, LocksLost, TooOld};
+use kv_types::txn::LockMode::{Exclusive, Shared};
+use kv_types::txn::{Grant, Part, RANGES_PER_SHARD_MAX};
+use kv_types::wire::ClientReply::{Refused, Txn, Written};
+use kv_types::wire::Refusal::{InvalidStep, Overloaded, SessionExpired, TooLarge, WrongShard};
+use kv_types::wire::TxnReply::{
     Aborted, Alive, Busy, Committed, Fetched, FetchedAt, Locked, Prepared, RolledBack, Scanned,
 };
-use kv_core::wire::TxnRequest::{self, Beat, Rollback};
-use kv_core::wire::{ClientReply, ClientRequest};
+use kv_types::wire::TxnRequest::{self, Beat, Rollback};
+use kv_types::wire::{ClientReply, ClientRequest};
 
 use super::Result;
 use super::coordinator::{Coordinator, PROMPT};

@@ -3,9 +3,9 @@
 use std::collections::BTreeSet;
 use std::ops::Range;
 
-use kv_core::id::ShardId;
-use kv_core::time::Instant;
-use kv_core::txn::Age;
+use kv_types::id::ShardId;
+use kv_types::time::Instant;
+use kv_types::txn::Age;
 
 /// A waiter, and a party that is in its way.
 pub(super) type Edges = BTreeSet<(usize, usize)>;

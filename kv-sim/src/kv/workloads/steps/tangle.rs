@@ -6,10 +6,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::time::Duration;
 
-use kv_core::id::ShardId;
-use kv_core::txn::{AbortReason, Age, LockMode, TxnId};
-use kv_core::wire::{ClientReply, TxnReply, TxnRequest};
 use kv_task::Store as _;
+use kv_types::id::ShardId;
+use kv_types::txn::{AbortReason, Age, LockMode, TxnId};
+use kv_types::wire::{ClientReply, TxnReply, TxnRequest};
 
 use super::coordinator::{Coordinator, LOOK, PROMPT};
 use super::model::{self, Claim, Edges, Locks};

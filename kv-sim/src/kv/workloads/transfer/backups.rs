@@ -5,14 +5,14 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use bytes::Bytes;
-use kv_core::client::CallError;
-use kv_core::id::{ClusterId, Timestamp};
-use kv_core::keyspace::{HOLD_MS, KeyspaceChange};
-use kv_core::time::Instant;
-use kv_core::values::ErrorKind;
-use kv_core::wire::Refusal;
+use kv_router::CallError;
 use kv_task::{Handle as _, Store as _, StoreError as _};
 use kv_transfer::{Backup, Chain, Cluster, Error, Plan, Restore, Shelf};
+use kv_types::id::{ClusterId, Timestamp};
+use kv_types::keyspace::{HOLD_MS, KeyspaceChange};
+use kv_types::time::Instant;
+use kv_types::values::ErrorKind;
+use kv_types::wire::Refusal;
 
 use super::model::State;
 use super::tasks::{self, Proof};

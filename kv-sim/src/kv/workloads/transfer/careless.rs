@@ -4,16 +4,16 @@ use std::ops::Range;
 use std::path::PathBuf;
 
 use bytes::Bytes;
-use kv_core::client::Call;
-use kv_core::feed::{Feed, Position, Question};
-use kv_core::id::{KeyspaceId, Timestamp};
-use kv_core::keyspace::KeyspaceChange;
-use kv_core::op::{Key, KeyRange, Value, WriteOp};
-use kv_core::values::ErrorKind;
-use kv_core::{lease, ring};
+use kv_router::Call;
 use kv_task::{Store as _, StoreError as _, answer, catalog};
 use kv_transfer::job::{Existing, Job, Mode, Source};
 use kv_transfer::{Archive, Backup, Chain, Error, Flaw, Shelf};
+use kv_types::feed::{Feed, Position, Question};
+use kv_types::id::{KeyspaceId, Timestamp};
+use kv_types::keyspace::KeyspaceChange;
+use kv_types::op::{Key, KeyRange, Value, WriteOp};
+use kv_types::values::ErrorKind;
+use kv_types::{lease, ring};
 
 use super::bucket::Bucket;
 use super::recovery::{CHECK, Files, directory, request, until_death};
@@ -150,7 +150,6 @@ impl Program {
             Err(Error::Refused(..)) => return Ok(()),
             result => result?,
         }
-        // Below format version 4 there is no seal, and so no such write.
         let found = answer::found(self.store.call(Call::Get { key: stray }).await?);
         self.expect(CHECK, found.is_none(), "a restore has mixed its keys with those of a client");
         Ok(())

@@ -5,16 +5,16 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use kv_core::access::UserId;
-use kv_core::client::Call;
-use kv_core::id::{ClusterId, KeyspaceId};
-use kv_core::keyspace::KeyspaceChange;
-use kv_core::op::{Key, WriteOp};
-use kv_core::{lease, revision};
 use kv_etcd::messages::{KeyValue, LeaseGrantRequest, PutRequest, RangeRequest};
 use kv_etcd::{Etcd, Memory, Session, Status};
+use kv_router::Call;
 use kv_task::Store as _;
 use kv_transfer::Backup;
+use kv_types::access::UserId;
+use kv_types::id::{ClusterId, KeyspaceId};
+use kv_types::keyspace::KeyspaceChange;
+use kv_types::op::{Key, WriteOp};
+use kv_types::{lease, revision};
 
 use super::tasks::{self, Proof, Store};
 use super::{Failure, Program, Result, backups};

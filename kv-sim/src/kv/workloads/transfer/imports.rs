@@ -4,13 +4,13 @@ use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
-use kv_core::client::Call;
-use kv_core::keyspace::Keyspace;
-use kv_core::op::{Key, WriteOp};
-use kv_core::values::Kind;
+use kv_router::Call;
 use kv_task::Store as _;
 use kv_transfer::record::{Item, Record};
 use kv_transfer::{Cluster, Kinds, Sizes};
+use kv_types::keyspace::Keyspace;
+use kv_types::op::{Key, WriteOp};
+use kv_types::values::Kind;
 
 use super::model::{self, Content, KINDS, State, name, score, text, value};
 use super::tasks::{self, Proof};

@@ -16,14 +16,14 @@ mod writers;
 
 use std::time::Duration;
 
-use kv_core::client::{Call, CallError};
-use kv_core::id::KeyspaceId;
-use kv_core::index::{Column, ColumnType, Shape, Source};
-use kv_core::keyspace::{KeyspaceChange, Setting};
-use kv_core::op::Key;
-use kv_core::values::ErrorKind;
+use kv_router::{Call, CallError};
 use kv_task::{Store as _, StoreError as _, catalog};
 use kv_transfer::Error;
+use kv_types::id::KeyspaceId;
+use kv_types::index::{Column, ColumnType, Shape, Source};
+use kv_types::keyspace::{KeyspaceChange, Setting};
+use kv_types::op::Key;
+use kv_types::values::ErrorKind;
 
 use self::backups::Archive;
 use self::model::Reader;

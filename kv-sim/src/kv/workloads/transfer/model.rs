@@ -3,17 +3,17 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use kv_core::client::{Answer, Call};
-use kv_core::cluster_time::{Gain, LAG_MS_MIN};
-use kv_core::eventual::{Action, Reply, Subject};
-use kv_core::id::{KeyspaceId, Timestamp};
-use kv_core::index::{Column, Index, Source};
-use kv_core::keyspace::{Keyspace, Setting};
-use kv_core::op::Key;
-use kv_core::values::{
+use kv_router::{Answer, Call};
+use kv_task::{Store as _, catalog, join_all};
+use kv_types::cluster_time::{Gain, LAG_MS_MIN};
+use kv_types::eventual::{Action, Reply, Subject};
+use kv_types::id::{KeyspaceId, Timestamp};
+use kv_types::index::{Column, Index, Source};
+use kv_types::keyspace::{Keyspace, Setting};
+use kv_types::op::Key;
+use kv_types::values::{
     End, HashOp, KeyOp, Kind, ListOp, Op, Output, SetOp, SortedOp, Span, StreamOp, StringOp,
 };
-use kv_task::{Store as _, catalog, join_all};
 
 use super::Result;
 use super::tasks::{self, Store};

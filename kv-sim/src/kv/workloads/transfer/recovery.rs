@@ -12,15 +12,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use kv_core::client::{Call, CallError};
-use kv_core::id::{KeyspaceId, Timestamp};
-use kv_core::keyspace::KeyspaceChange;
-use kv_core::op::{Key, KeyRange, Value, WriteOp};
+use kv_router::{Call, CallError};
 use kv_task::{Handle as _, Store as _, race};
 use kv_transfer::job::{Existing, Job, Mode, Request, Source};
 use kv_transfer::{
     Archive, Chain, ChangeFile, Cluster, Error, Schedule, Scheduler, Shelf, Undelete,
 };
+use kv_types::id::{KeyspaceId, Timestamp};
+use kv_types::keyspace::KeyspaceChange;
+use kv_types::op::{Key, KeyRange, Value, WriteOp};
 use kv_watch::Leases;
 
 use super::bucket::Bucket;

@@ -9,17 +9,17 @@ use std::sync::atomic::{AtomicBool, AtomicI64, Ordering::Relaxed};
 use std::task::Poll;
 use std::time::Duration;
 
-use kv_core::client::{Answer, Call, CallError, TxnHandle, TxnOptions};
-use kv_core::feed::Position;
-use kv_core::id::{KeyspaceId, Timestamp};
-use kv_core::keyspace::KeyspaceChange;
-use kv_core::op::{Key, Value, WriteOp};
-use kv_core::read::Inspection;
-use kv_core::time::Instant;
-use kv_core::txn::Age;
-use kv_core::values::{ErrorKind, Output};
+use kv_router::{Answer, Call, CallError, TxnHandle, TxnOptions};
 use kv_task::{Handle, Host as _, Store, TaskId};
 use kv_transfer::{Cluster, Sizes};
+use kv_types::feed::Position;
+use kv_types::id::{KeyspaceId, Timestamp};
+use kv_types::keyspace::KeyspaceChange;
+use kv_types::op::{Key, Value, WriteOp};
+use kv_types::read::Inspection;
+use kv_types::time::Instant;
+use kv_types::txn::Age;
+use kv_types::values::{ErrorKind, Output};
 
 use super::{Program, Result, tasks};
 use crate::engine::Draw as _;

@@ -3,16 +3,16 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use kv_core::client::{Call, TxnOp};
-use kv_core::id::KeyspaceId;
-use kv_core::keyspace::KeyspaceChange;
-use kv_core::op::{Key, Value, WriteOp};
-use kv_core::txn::{Age, TxnWrite};
-use kv_core::values::{
+use kv_router::{Call, TxnOp};
+use kv_task::Store as _;
+use kv_types::id::KeyspaceId;
+use kv_types::keyspace::KeyspaceChange;
+use kv_types::op::{Key, Value, WriteOp};
+use kv_types::txn::{Age, TxnWrite};
+use kv_types::values::{
     End, Expiry, HashOp, KeyOp, Kind, Lifetime, ListOp, NewId, Number, Only, Op, SetOp, SortedOp,
     StreamOp, StringOp, When,
 };
-use kv_task::Store as _;
 
 use super::model::{self, KINDS, name, score, value};
 use super::tasks::{self, Event};

@@ -6,13 +6,13 @@
 use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
 
-use kv_core::client::{Answer, Call, CallError, TxnHandle, TxnOp};
-use kv_core::id::{KeyspaceId, Timestamp};
-use kv_core::keyspace::{KeyspaceChange, Setting};
-use kv_core::op::{Direction, Found, Key, KeyRange, Page, PageLimit, Value, WriteOp, WriteResult};
-use kv_core::txn::Age;
-use kv_core::values::{Done, Head, KeyOp, Lifetime, Only, Op, Output, StringOp};
+use kv_router::{Answer, Call, CallError, TxnHandle, TxnOp};
 use kv_task::{Store as _, answer};
+use kv_types::id::{KeyspaceId, Timestamp};
+use kv_types::keyspace::{KeyspaceChange, Setting};
+use kv_types::op::{Direction, Found, Key, KeyRange, Page, PageLimit, Value, WriteOp, WriteResult};
+use kv_types::txn::Age;
+use kv_types::values::{Done, Head, KeyOp, Lifetime, Only, Op, Output, StringOp};
 
 use super::history::{Event, Ran};
 use super::model::Step;

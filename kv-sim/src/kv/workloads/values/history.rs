@@ -6,9 +6,9 @@ use std::fmt::Write as _;
 
 use kv_check::values::Word;
 use kv_check::{Options, Reading, Verdict};
-use kv_core::client::CallError;
-use kv_core::id::Timestamp;
-use kv_core::op::Key;
+use kv_router::CallError;
+use kv_types::id::Timestamp;
+use kv_types::op::Key;
 
 use super::model::{Action, State, Step};
 use crate::engine::{Check, Operations};

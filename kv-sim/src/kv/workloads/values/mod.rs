@@ -8,7 +8,7 @@ mod history;
 mod model;
 mod ops;
 
-use kv_core::values::Kind;
+use kv_types::values::Kind;
 
 use crate::engine::Boot;
 use crate::kv::clients::caller::Caller;

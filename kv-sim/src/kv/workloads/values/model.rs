@@ -5,8 +5,8 @@ use std::ops::Bound::Included;
 
 use bytes::Bytes;
 use kv_check::values::{Command, ERROR, Value, WRONG_TYPE, Word};
-use kv_core::op::Key;
-use kv_core::values::{
+use kv_types::op::Key;
+use kv_types::values::{
     Done, End, ErrorKind, Expiry, HashOp, KeyOp, Kind, Lifetime, ListOp, Moment, Only, Op, Output,
     SetOp, SortedOp, Span, StringOp, When,
 };

@@ -4,7 +4,7 @@
 //! three levels. The model sees the names alone, which have the same order.
 
 use bytes::Bytes;
-use kv_core::values::{
+use kv_types::values::{
     End, Expiry, HashOp, KeyOp, Kind, Lifetime, ListOp, Number, Only, Op, SetOp, SortedOp, Span,
     StringOp, When,
 };

@@ -1,10 +1,9 @@
 //! What would go wrong: a chunk that is damaged, is not the one that is due, or belongs elsewhere,
 //! and is taken all the same.
 
-use kv_types::machine::{
-    ChunkContent, ChunkRefusal, History, RowsBuilder, SnapshotChunk, encode_value,
-};
+use kv_types::machine::encode_value;
 use kv_types::storage::SnapshotId;
+use kv_types::wire::snapshot::{ChunkContent, ChunkRefusal, History, RowsBuilder, SnapshotChunk};
 
 use super::exchange::*;
 use super::*;

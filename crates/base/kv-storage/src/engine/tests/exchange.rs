@@ -1,7 +1,7 @@
 //! Sending a shard from one engine to another, step by step.
 
-use kv_types::machine::{ChunkRefusal, SnapshotChunk};
 use kv_types::storage::{InstalledState, SnapshotId};
+use kv_types::wire::snapshot::{ChunkRefusal, SnapshotChunk};
 
 use super::*;
 use crate::mutants::Mutants;

@@ -1,8 +1,9 @@
 //! What would go wrong: a shard that is not the same on the receiver, that forgets what it must not
 //! run twice, or that loses what is applied while a snapshot is on its way.
 
-use kv_types::machine::{CHECKPOINT_ENTRIES, CHUNK_BYTES_MAX, ChunkContent, SnapshotChunk};
+use kv_types::machine::CHECKPOINT_ENTRIES;
 use kv_types::storage::{InstalledState, SnapshotId};
+use kv_types::wire::snapshot::{CHUNK_BYTES_MAX, ChunkContent, SnapshotChunk};
 
 use super::exchange::*;
 use super::versions::raise;

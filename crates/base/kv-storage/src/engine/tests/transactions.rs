@@ -1,10 +1,10 @@
 //! What would go wrong: a snapshot with a write of a transaction that finished after it, or a
 //! transaction that is forgotten by a flush or on the way to another node.
 
-use kv_types::machine::SnapshotChunk;
 use kv_types::op::KeyRange;
 use kv_types::storage::InstalledState;
 use kv_types::txn::{Part, TxnId, TxnOutcome, TxnWrite};
+use kv_types::wire::snapshot::SnapshotChunk;
 
 use super::exchange::*;
 use super::*;

@@ -5,8 +5,9 @@ use std::ops::Bound;
 
 use kv_types::keyspace::KeyspaceChange;
 use kv_types::level::FormatLevel;
-use kv_types::machine::{Fetch, HISTORY_BYTES_MAX};
 use kv_types::op::{KeyRange, Page, PageLimit, Row};
+use kv_types::read::Fetch;
+use kv_types::wire::snapshot::HISTORY_BYTES_MAX;
 
 use super::exchange::*;
 use super::*;

@@ -5,7 +5,8 @@
 //! Either every answer is right, or the damage is told.
 
 use kv_types::id::{RequestHandle, Timestamp};
-use kv_types::machine::{Answer, Query};
+use kv_types::machine::Query;
+use kv_types::read::Answer;
 use kv_types::storage::{Read, RecoveredGroup};
 
 use super::model::{Floors, Logs, expected};

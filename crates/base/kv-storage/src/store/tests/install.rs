@@ -3,9 +3,10 @@
 //! replica that comes back and has forgotten its vote.
 
 use kv_types::id::{LogIndex, RequestId, SessionId, Term, Timestamp};
-use kv_types::machine::{Command, SnapshotChunk};
+use kv_types::machine::Command;
 use kv_types::op::{Found, Key, Value, WriteOp};
 use kv_types::storage::{HardState, InstalledState, SnapshotId};
+use kv_types::wire::snapshot::SnapshotChunk;
 
 use super::world::small_options;
 use super::*;

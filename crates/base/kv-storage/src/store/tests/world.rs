@@ -2,8 +2,9 @@
 
 use bytes::Bytes;
 use kv_types::id::{KeyspaceId, LogIndex, RequestHandle, Timestamp};
-use kv_types::machine::{Answer, Query};
+use kv_types::machine::Query;
 use kv_types::op::{Found, Key, KeyRange, PageLimit};
+use kv_types::read::Answer;
 use kv_types::storage::{Outcome, Read};
 
 use super::model::{

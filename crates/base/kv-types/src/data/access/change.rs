@@ -58,7 +58,7 @@ pub enum AccessChange {
     SetRight(String, Option<Right>, String, Bytes),
     /// Restores the users and roles from a backup, skipping those whose names are taken.
     Adopt(Box<Access>),
-    /// Adds a token with a TTL to a user, and removes the user's expired tokens. Requires format version 3.
+    /// Adds a token with a TTL to a user, and removes the user's expired tokens.
     AddExpiringToken {
         /// The name of the user.
         user: String,
@@ -71,9 +71,9 @@ pub enum AccessChange {
         /// Pass 0. The leader fills in its own time, so the client's clock does not matter.
         issued_ms: u64,
     },
-    /// Grants or revokes the backup permission of a role. Requires format version 3.
+    /// Grants or revokes the backup permission of a role.
     SetBackup(String, bool),
-    /// Like [`Self::Adopt`], but also restores token expiry times and backup permissions. Requires format version 3.
+    /// Like [`Self::Adopt`], but also restores token expiry times and backup permissions.
     AdoptWith(Box<Access>, Extras),
 }
 

@@ -1,4 +1,4 @@
-//! Token expiry, login tokens and the backup permission. Since level 3.
+//! Token expiry, login tokens and the backup permission.
 //!
 //! The encoding of [`Access`] is frozen, so its [`Extras`] are stored and sent next to it, and only when there are any.
 //!

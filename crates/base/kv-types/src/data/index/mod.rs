@@ -16,12 +16,6 @@
 //! A new index is enforced only when all shards have built it, so writers never wait for a build. The search for
 //! duplicates follows, and then the index is *finished*.
 //!
-//! # Older clients
-//!
-//! Clients of protocol 10 cannot decode the column types of level 3, so they get a schema without those indexes. Their
-//! commits name the right version all the same, so a client that has seen such a unique index adds a flag to its
-//! [check mark](Schema::check_mark), and shards reject writes under that index without the flag.
-//!
 //! **What this leaves out:** expressions, filters, and an order among texts that share their first [`TEXT_BYTES_MAX`].
 
 mod column;

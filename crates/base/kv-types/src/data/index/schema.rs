@@ -58,11 +58,11 @@ enum Item {
     Index(Index),
     /// A feed with its id and its keyspace.
     Feed(u32, KeyspaceId, Feed),
-    /// A [backup feed](crate::feed) with its id and its keyspace. Since level 4.
+    /// A [backup feed](crate::feed) with its id and its keyspace.
     BackupFeed(u32, KeyspaceId),
 }
 
-/// All that apply derives from keys. Since level 2.
+/// All that apply derives from keys.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Schema {
     /// The number of changes so far.
@@ -97,7 +97,7 @@ pub enum SchemaChange {
     Drop(KeyspaceId, String),
     /// Turns the feed of a keyspace on, changes its settings, or turns it off.
     Feed(KeyspaceId, Option<Feed>),
-    /// Turns on the [backup feed](crate::feed) of a keyspace, unless it has any feed. Since level 4.
+    /// Turns on the [backup feed](crate::feed) of a keyspace, unless it has any feed.
     #[doc(hidden)]
     BackupFeed(KeyspaceId),
 }

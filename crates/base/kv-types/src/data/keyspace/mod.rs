@@ -143,7 +143,7 @@ pub enum Setting {
     Read(Option<u64>),
     /// Keeps concurrent writes to an eventual keyspace as siblings. This can be chosen only at creation.
     Siblings,
-    /// Only the client with this ID may write, while it restores the keyspace; see [`seal`]. Requires format version 4.
+    /// Only the client with this ID may write, while it restores the keyspace; see [`seal`].
     #[doc(hidden)]
     Sealed(Option<u64>),
 }
@@ -313,7 +313,7 @@ pub enum KeyspaceChange {
     Create(String, Vec<Setting>),
     /// Replaces some settings.
     Alter(String, Vec<Setting>),
-    /// Removes it with all its keys. From level 2 on, the leader makes [`Self::Retire`] of it.
+    /// Removes it with all its keys. The leader makes [`Self::Retire`] of it.
     Drop(String),
     /// Begins or renews a hold.
     Hold(Hold),

@@ -4,12 +4,10 @@
 //! it follows is a wait for memory. These tables follow fewer than B-trees do, and keep their order.
 //! `SortedMap` has another purpose: it replaces small B-trees to save compile time.
 
-mod prefetch;
 mod serial_map;
 mod shard_map;
 mod sorted_map;
 
-pub use prefetch::{Prefetch, prefetch};
 pub use serial_map::{Serial, SerialMap};
 pub use shard_map::ShardMap;
 #[doc(hidden)]

@@ -23,7 +23,7 @@ use crate::op::{Key, Value};
 pub enum Datum {
     /// A string without an expiry, or a row that the machine keeps for itself.
     String(Bytes),
-    /// Any other value. Since level 1.
+    /// Any other value.
     Record(Record),
 }
 
@@ -43,7 +43,7 @@ pub struct Record {
     pub(super) last_node: u64,
     /// The string, or the roots of the trees.
     pub(super) body: Bytes,
-    /// Since level 4. The wire form of a record is closed, so drafts lack this.
+    /// The wire form of a record is closed, so drafts lack this.
     #[serde(skip)]
     pub(super) attachment: Option<Attachment>,
 }
@@ -112,7 +112,7 @@ impl Datum {
         record.kind
     }
 
-    /// Returns whether this is a string whose bytes are in rows of their own. Since level 3.
+    /// Returns whether this is a string whose bytes are in rows of their own.
     pub fn is_chunked(&self) -> bool {
         matches!(self, Self::Record(Record { kind: Kind::String, generation: 1.., .. }))
     }

@@ -35,7 +35,9 @@ use crate::cluster::{ClusterMap, Identity};
 use crate::group::Configuration;
 use crate::id::{AppendId, LogId, LogIndex, RequestHandle, ShardId, Timestamp};
 use crate::level::FormatLevel;
-use crate::machine::{Answer, ChunkRefusal, Query, SnapshotChunk, Summary, Transactions};
+use crate::machine::{Query, Summary, Transactions};
+use crate::read::Answer;
+use crate::wire::snapshot::{ChunkRefusal, SnapshotChunk};
 
 pub use crate::base::damage::StorageDamage;
 pub use crate::wire::snapshot::{SnapshotId, StateHash};

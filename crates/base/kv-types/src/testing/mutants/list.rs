@@ -165,16 +165,6 @@ declare_mutants! {
     PreferredZoneIgnored = "preferred-zone-ignored",
     /// Sequential and stale reads go to a random replica, however far it is.
     ReadsIgnoreDistance = "reads-ignore-distance",
-    /// Pruning deletes the full backup that the oldest remaining change files need.
-    BasePruned = "base-pruned",
-    /// A restore continues past a missing change file.
-    ChangeFileSkipped = "change-file-skipped",
-    /// Continuous backup takes a feed that has lost changes for one without changes.
-    FeedGapIgnored = "feed-gap-ignored",
-    /// A scheduled backup counts as complete without being read back.
-    UnverifiedBackupKept = "unverified-backup-kept",
-    /// Undelete replaces a key that was written again after its preview.
-    UndeleteOverwrites = "undelete-overwrites",
     /// The anchor forgets a decision as soon as it has sent it once.
     DecisionForgottenEarly = "decision-forgotten-early",
     /// A participant that only reads drops its locks as soon as it has prepared.
@@ -287,32 +277,8 @@ declare_mutants! {
     HeldVersionsCollected = "held-versions-collected",
     /// The next page of a backward listing begins one key too far.
     BackwardPageSkipsKey = "backward-page-skips-key",
-    /// A key of a chain gets its items from the oldest file.
-    OldestFileCounts = "oldest-file-counts",
-    /// A damaged block of a backup is read.
-    BackupChecksumIgnored = "backup-checksum-ignored",
-    /// A backup reads collections as they are, not as they were.
-    ElementsReadLate = "elements-read-late",
-    /// A backup loses a field between two pages.
-    PageSkipsName = "page-skips-name",
     /// The renewal of a hold keeps its old time.
     HoldNotRenewed = "hold-not-renewed",
-    /// A restore sets the default TTL before it writes the keys.
-    SettingsBeforeKeys = "settings-before-keys",
-    /// A restore takes a keyspace that has keys.
-    RestoreOverKeys = "restore-over-keys",
-    /// A restore sets the default TTL while participants still have its last writes prepared.
-    SettingsBeforeParticipants = "settings-before-participants",
-    /// A resumed import pushes elements a second time.
-    ListNotTrimmed = "list-not-trimmed",
-    /// An import notes a round before it is stored.
-    BookmarkBeforeRound = "bookmark-before-round",
-    /// A repeated round adds to a key that it has given another type.
-    ReplacedRecordsWritten = "replaced-records-written",
-    /// Only the last sibling of a round is stored.
-    LastSiblingOnly = "last-sibling-only",
-    /// An import is not checked against the types in the store.
-    StoredKindsIgnored = "stored-kinds-ignored",
     /// The wait for a timestamp counts for no stage.
     StageLeftOut = "stage-left-out",
     /// The wait for the own disk is put down to the other replicas.
@@ -397,26 +363,6 @@ declare_mutants! {
     LineOutOfOrder = "line-out-of-order",
     /// A new leader gives turns before all gates are back.
     LineWithoutGrace = "line-without-grace",
-    /// A gate carries out `EXEC` although a watched key has changed.
-    WatchIgnored = "watch-ignored",
-    /// A gate runs a command again whose outcome is unknown.
-    UnknownRunsAgain = "unknown-runs-again",
-    /// A gate reads the keys of one command, or of a pipeline, each at its own time.
-    ReadsApart = "reads-apart",
-    /// A gate acknowledges the `SET`s of a batch that has failed.
-    FailedBatchAnswered = "failed-batch-answered",
-    /// A gate lists a client as blocked before the leader has heard of its line.
-    BlockedBeforeHeard = "blocked-before-heard",
-    /// `LMOVE` reads, pushes and pops without a transaction.
-    MoveApart = "move-apart",
-    /// A gate drops the waiting commands of a connection that breaks.
-    ArrivedCommandsDropped = "arrived-commands-dropped",
-    /// A client whose connection has broken keeps waiting, and pops.
-    GoneClientPops = "gone-client-pops",
-    /// A blocking command ends shortly before its time limit.
-    WaitEndsEarly = "wait-ends-early",
-    /// A wake-up for one key counts as a look at all keys of a blocking command.
-    UnseenKeyEmpty = "unseen-key-empty",
     /// The writes of a prepared transaction give no turns.
     PrepareWakesNobody = "prepare-wakes-nobody",
     /// The turn for a write is given only at the next tick.
@@ -425,12 +371,6 @@ declare_mutants! {
     MessageCopyDelivered = "message-copy-delivered",
     /// Messages that have waited for a gate leave in the reverse order.
     MessagesReversed = "messages-reversed",
-    /// The message of a transaction leaves at once.
-    PublishedBeforeCommit = "published-before-commit",
-    /// A gate confirms a subscription before the leader has heard of it.
-    SubscribedBeforeHeard = "subscribed-before-heard",
-    /// A pattern gets all messages that reach its gate.
-    PatternHearsAll = "pattern-hears-all",
 
     // Mistakes of operators.
     /// A dropped keyspace loses its keys at once, although it can be brought back.
@@ -448,26 +388,12 @@ declare_mutants! {
     LeaseIgnoresDrift = "lease-ignores-drift",
 
     // Queries.
-    /// A plan leaves out the upper bound of a range.
-    BoundOffByOne = "bound-off-by-one",
-    /// A query with a limit examines only so many keys.
-    LimitBeforeFilter = "limit-before-filter",
     /// `NOT NULL` is true.
     NullIsFalseUnderNot = "null-is-false-under-not",
-    /// A query takes a new timestamp for each page.
-    TimestampPerPage = "timestamp-per-page",
-    /// An update searches its rows in a snapshot, without locks.
-    PrefixUnlocked = "prefix-unlocked",
-    /// A query in a transaction sees the stored rows of keys that this has written.
-    QueryIgnoresOwnWrites = "query-ignores-own-writes",
     /// The sum of a page replaces that of the pages before.
     PartialSumReplaces = "partial-sum-replaces",
     /// A query shows keys that have expired.
     QueryShowsExpired = "query-shows-expired",
-    /// A query in descending order reads its ranges in ascending order.
-    SpansAscend = "spans-ascend",
-    /// A statement that fails halfway is committed.
-    HalfStatementCommits = "half-statement-commits",
 
     // Rules whose breach seldom has a consequence, or none that lasts.
     /// A log releases entries whose effect is only in memory.
@@ -494,8 +420,6 @@ declare_mutants! {
     ReplacedByItself = "replaced-by-itself",
 
     // Rights.
-    /// A gate commits the writes of several users as the first of them.
-    MixedBatch = "mixed-batch",
     /// The kept rows of one user's scan serve another's.
     KeptRowsShared = "kept-rows-shared",
     /// A range needs a right on its first key only.
@@ -536,10 +460,6 @@ declare_mutants! {
     MarkPassesPrepared = "mark-passes-prepared",
     /// A question for a mark does not wait for the writes below it.
     MarkNotAwaited = "mark-not-awaited",
-    /// A watch gives out changes before all shards have reached them.
-    WatchPassesShard = "watch-passes-shard",
-    /// A watch resumes one commit too far.
-    CursorTooFar = "cursor-too-far",
     /// A page of a feed skips the change at which the last one has ended.
     PageSkipsChange = "page-skips-change",
     /// The sweep removes an expired string without a change.
@@ -550,20 +470,6 @@ declare_mutants! {
     FloorUnchecked = "floor-unchecked",
     /// A new feed claims to have the writes before it.
     FeedFromTheBeginning = "feed-from-the-beginning",
-    /// A renewal brings an ended lease back.
-    RenewalAfterEnd = "renewal-after-end",
-    /// The reaper ends a lease that was renewed since it looked.
-    ReaperIgnoresRenewal = "reaper-ignores-renewal",
-    /// The end of a lease removes a key that was written since it was attached.
-    ReaperIgnoresVersion = "reaper-ignores-version",
-    /// A key is attached to a lease that has ended.
-    AttachedAfterEnd = "attached-after-end",
-    /// A guard looks at the holder, and does not lock it.
-    GuardTakesNoLock = "guard-takes-no-lock",
-    /// A waiter holds the lock as soon as the one before it has gone.
-    WaiterJumpsLine = "waiter-jumps-line",
-    /// A gate sends an invalidation before the reply that it concerns.
-    InvalidationOvertakes = "invalidation-overtakes",
 
     // Drafts and groups.
     /// A draft forgets the second update of its key.
@@ -574,28 +480,8 @@ declare_mutants! {
     UsedKeyFreed = "used-key-freed",
     /// A fetch locks only its first key.
     FetchLocksFirstKey = "fetch-locks-first-key",
-    /// A member of a group is answered whether the commit succeeds or not.
-    AnsweredBeforeGroup = "answered-before-group",
-    /// A member of a group runs again alone after the group has committed.
-    MemberRunsTwice = "member-runs-twice",
     /// A transaction that has only read its drafts ends without asking their leaders.
     DraftsUnconfirmed = "drafts-unconfirmed",
-    /// A batch sets keys without their lifetimes.
-    BatchDropsLifetime = "batch-drops-lifetime",
-    /// The wait for the clients of the last pipelines has no deadline.
-    CrowdAwaitedForEver = "crowd-awaited-for-ever",
-    /// Pipelined writes share a commit although a change feed would merge or reorder them.
-    SharingIgnoresFeed = "sharing-ignores-feed",
-    /// A unique index checks only the final state of a pipeline.
-    SharingIgnoresUnique = "sharing-ignores-unique",
-    /// Pipelined pops from different sets use the same random seed.
-    PopsShareSeed = "pops-share-seed",
-    /// A TTL starts before its command arrived, because it joins an open transaction.
-    LateMemberOldClock = "late-member-old-clock",
-    /// The messages of a transaction overtake those of the one before it.
-    PublishedUnordered = "published-unordered",
-    /// A slow script restarts without rolling back its writes.
-    SlowScriptNotUndone = "slow-script-not-undone",
     /// The leaders gather as soon as the meta leader alone has little to do.
     SpreadJudgedAlone = "spread-judged-alone",
     /// Only the meta leader knows that the leaders are spread.
@@ -688,32 +574,8 @@ declare_mutants! {
     RelayUnused = "relay-unused",
     /// A node shuts down without transferring its leaderships.
     StopsWithoutHandover = "stops-without-handover",
-    /// A node without a quorum still names itself to Redis clients as their master.
-    IsolatedNodeNamesItself = "isolated-node-names-itself",
-    /// Leases expire by cluster time, which runs fast after an outage.
-    ReaperTrustsClusterTime = "reaper-trusts-cluster-time",
-    /// A lease whose expiry is blocked delays all others.
-    ReaperAwaitsAllExpiries = "reaper-awaits-all-expiries",
-    /// An undrop brings back the keys of a lease that has ended.
-    DroppedKeyOutlivesLease = "dropped-key-outlives-lease",
-    /// A SQL write treats a value that it cannot read as NULL.
-    UnreadableIsNull = "unreadable-is-null",
     /// An index serves lookups with other column types.
     OtherRulesServe = "other-rules-serve",
-    /// A SQL update of a JSON row clears the TTL of its key.
-    UpdateClearsTtl = "update-clears-ttl",
-    /// A SQL statement runs again after a commit whose outcome is unknown.
-    UnknownCommitRetried = "unknown-commit-retried",
-    /// After an error in a SQL transaction, later statements commit on their own.
-    FailedTransactionForgotten = "failed-transaction-forgotten",
-    /// An undrop under a new name leaves the SQL tables behind.
-    RenamedKeyspaceLosesTables = "renamed-keyspace-loses-tables",
-    /// The end of a lease deletes a key that was rewritten just before it was locked.
-    LeaseEndSkipsRecheck = "lease-end-skips-recheck",
-    /// A backup contains leased keys, whose copies then never expire.
-    BackupKeepsLeasedKeys = "backup-keeps-leased-keys",
-    /// A restore rebuilds a unique index as an ordinary one.
-    RestoredIndexNotUnique = "restored-index-not-unique",
     /// Removing a TTL that a key does not have counts as a write.
     PersistAlwaysWrites = "persist-always-writes",
     /// A write that a unique index turns into a transaction counts twice toward the quota.
@@ -728,14 +590,6 @@ declare_mutants! {
     RevisionCounterOverflows = "revision-counter-overflows",
     /// The first update of an etcd key forgets its create revision.
     CreateRevisionLost = "create-revision-lost",
-    /// A range in an etcd transaction misses the transaction's earlier writes.
-    EtcdOverlayMissing = "etcd-overlay-missing",
-    /// An etcd watch reports progress before it has sent all events up to that revision.
-    EtcdProgressEarly = "etcd-progress-early",
-    /// An etcd lease expires before the TTL that its client was told.
-    EtcdLeaseExpiresEarly = "etcd-lease-expires-early",
-    /// An etcd lock is granted when the previous waiter leaves, although an earlier one still holds it.
-    EtcdLockSkipsHolder = "etcd-lock-skips-holder",
     /// An etcd transaction does not wait for transactions that have locked or prepared its keys.
     EtcdWritePassesLocks = "etcd-write-passes-locks",
     /// A native write of an etcd key is missing from watches.
@@ -792,16 +646,10 @@ declare_mutants! {
     RetentionCountsGap = "retention-counts-gap",
     /// The age of a lease includes the time that a step has skipped.
     LeaseAgeCountsGain = "lease-age-counts-gain",
-    /// A restore does not advance cluster time past the source's.
-    RestoreDoesNotAdvance = "restore-does-not-advance",
 
     // Restores and retention of backups.
     /// A transaction of another client commits in a keyspace that is being restored.
     SealIgnoresTransactions = "seal-ignores-transactions",
-    /// A restore whose files are missing or corrupt silently goes to an earlier restore point.
-    OlderPointRestored = "older-point-restored",
-    /// Retention counts and deletes manual backups.
-    ManualBackupPruned = "manual-backup-pruned",
     /// A seal stops only sessions that are newer than that of the restore.
     OlderSessionPassesSeal = "older-session-passes-seal",
     /// A sealed keyspace drops the writes of transactions that have already committed.
@@ -824,20 +672,14 @@ declare_mutants! {
     PutKeepsAttachment = "put-keeps-attachment",
     /// The removal of an expired field detaches a hash from its lease.
     FieldSweepDropsAttachment = "field-sweep-drops-attachment",
-    /// A backup includes a sticky key that was updated.
-    BackupKeepsStickyKeys = "backup-keeps-sticky-keys",
     /// A transaction does not see the default TTL of a value that it has created.
     DefaultTtlHidden = "default-ttl-hidden",
-    /// `RENAME` and `COPY` give a persistent key the default TTL.
-    CopyTakesDefaultTtl = "copy-takes-default-ttl",
     /// A transaction is not charged for the zeros with which it pads a string.
     OffsetNotCharged = "offset-not-charged",
     /// A full keyspace rejects a transaction that adds nothing.
     ShrinkingTransactionRefused = "shrinking-transaction-refused",
     /// A full keyspace accepts stream entries as if they were the state of a consumer group.
     StreamEntriesExempt = "stream-entries-exempt",
-    /// Redis `SELECT` creates a keyspace that inherits the tables of a dropped one.
-    SelectSkipsVacate = "select-skips-vacate",
     /// Cluster time follows a jump of the meta leader's monotonic clock.
     MonotonicJumpTrusted = "monotonic-jump-trusted",
     /// After such a jump, cluster time catches up with the median of clocks that disagree.

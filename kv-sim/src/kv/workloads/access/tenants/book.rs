@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use kv_core::access::{AccessChange, Login, PasswordHash, Right};
+use kv_types::access::{AccessChange, Login, PasswordHash, Right};
 
 use crate::engine::{Draw as _, Rng};
 

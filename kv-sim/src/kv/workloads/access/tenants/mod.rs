@@ -8,16 +8,16 @@ mod probes;
 
 use std::time::Duration;
 
-use kv_core::access::{
+use kv_router::{Answer, Call, CallError, TxnOp};
+use kv_task::{CallResult, Store as _, StoreError as _};
+use kv_types::access::{
     ANONYMOUS, Access, AccessChange, AccessView, Caller, Login, Right, User, UserId, UserLimits,
 };
-use kv_core::client::{Answer, Call, CallError, TxnOp};
-use kv_core::id::{Epoch, ShardId};
-use kv_core::keyspace::{Catalog, KeyspaceChange, Setting};
-use kv_core::op::KEY_BYTES_MAX;
-use kv_core::txn::{Age, TxnId};
-use kv_core::wire::{ClientReply, ClientRequest, Refusal, TxnRequest};
-use kv_task::{CallResult, Store as _, StoreError as _};
+use kv_types::id::{Epoch, ShardId};
+use kv_types::keyspace::{Catalog, KeyspaceChange, Setting};
+use kv_types::op::KEY_BYTES_MAX;
+use kv_types::txn::{Age, TxnId};
+use kv_types::wire::{ClientReply, ClientRequest, Refusal, TxnRequest};
 
 use super::{close, until_stored};
 use crate::engine::{Boot, Draw as _, FaultKind, ProcessId, Rng};
@@ -246,7 +246,7 @@ impl Tenant {
             };
             let (shard, epoch, txn) = (ShardId(1), Epoch(1), TxnId { session, number: 1 });
             let beat =
-                kv_core::wire::TxnStep::new(shard, epoch, txn, Age(0), None, TxnRequest::Beat)
+                kv_types::wire::TxnStep::new(shard, epoch, txn, Age(0), None, TxnRequest::Beat)
                     .into();
             let is_refused: bool = match ask(login, beat).await {
                 Some(ClientReply::Refused(Refusal::SessionExpired)) => true,

@@ -3,17 +3,17 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use kv_core::access::{Login, Right, UserId, receipt_prefix};
-use kv_core::client::{Call, Freshness, TxnOp};
-use kv_core::eventual::{Action, Subject};
-use kv_core::id::{NodeId, ShardId, Timestamp};
-use kv_core::index::{Lookup, SchemaChange, Select, Selection, Shape, Source};
-use kv_core::keyspace::{Catalog, KeyspaceChange};
-use kv_core::lease::{self, LeaseId};
-use kv_core::op::{Direction, Key, KeyRange, PageLimit, Value, WriteOp};
-use kv_core::txn::{Age, TxnWrite};
-use kv_core::values::{HashOp, KeyOp, Only, Op};
-use kv_core::wire::AdminRequest;
+use kv_router::{Call, Freshness, TxnOp};
+use kv_types::access::{Login, Right, UserId, receipt_prefix};
+use kv_types::eventual::{Action, Subject};
+use kv_types::id::{NodeId, ShardId, Timestamp};
+use kv_types::index::{Lookup, SchemaChange, Select, Selection, Shape, Source};
+use kv_types::keyspace::{Catalog, KeyspaceChange};
+use kv_types::lease::{self, LeaseId};
+use kv_types::op::{Direction, Key, KeyRange, PageLimit, Value, WriteOp};
+use kv_types::txn::{Age, TxnWrite};
+use kv_types::values::{HashOp, KeyOp, Only, Op};
+use kv_types::wire::AdminRequest;
 
 use super::book::{Book, EVENTUAL, PREFIXES};
 use crate::engine::{Draw as _, ProcessId, Rng};

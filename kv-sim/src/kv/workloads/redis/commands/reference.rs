@@ -10,20 +10,20 @@ use std::collections::BTreeMap;
 use std::convert::Infallible;
 
 use bytes::Bytes;
-use kv_core::client::RouterInput;
-use kv_core::cluster::{ClusterRecord, Member, MemberState};
-use kv_core::id::{Address, ClusterId, Incarnation, NodeId, SessionId, Timestamp};
-use kv_core::machine::{self, Answer, Newest, Query, ReadView, Run, StoredPage};
-use kv_core::op::{Key, KeyRange, Page, PageLimit};
-use kv_core::read::Fetched;
-use kv_core::txn::Grant;
-use kv_core::values::{
+use kv_gate::{ClientId, Config, Gate, Reply};
+use kv_router::RouterInput;
+use kv_types::cluster::{ClusterRecord, Member, MemberState};
+use kv_types::id::{Address, ClusterId, Incarnation, NodeId, SessionId, Timestamp};
+use kv_types::machine::{self, Query, ReadView, StoredPage};
+use kv_types::op::{Key, KeyRange, Page, PageLimit};
+use kv_types::read::{Answer, Fetched, Newest, Run};
+use kv_types::txn::Grant;
+use kv_types::values::{
     End, Expiry, HashOp, KeyOp, Kind, Lifetime, ListOp, Moment, Only, Op, Output, Script, SetOp,
     SortedOp, Span, StreamOp, StringOp, Trial, When,
 };
-use kv_core::wire::{ClientReply, ClientRequest, MapView, ReplyFrame, TxnReply, TxnRequest};
-use kv_core::{codec, ring};
-use kv_gate::{ClientId, Config, Gate, Reply};
+use kv_types::wire::{ClientReply, ClientRequest, MapView, ReplyFrame, TxnReply, TxnRequest};
+use kv_types::{codec, ring};
 
 use super::{KEY_COUNT, key_name, key_of};
 use crate::kv::workloads::redis::{encoded, name_of, words};
