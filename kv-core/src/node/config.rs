@@ -11,6 +11,9 @@ use kv_types::level::FormatLevel;
 use crate::gossip::{GossipConfig, GossipConfigError};
 use crate::raft::{LeaseConfig, Limits, Timings};
 
+/// The default of [`NodeConfig::leader_pause`].
+pub const LEADER_PAUSE: Duration = Duration::from_secs(10);
+
 /// The configuration of a node. `cluster_name`, `peers`, `shard_count` and `replica_count` must be
 /// equal on all nodes when the cluster is formed. After that the values of the formed cluster hold,
 /// and nodes find each other by the map and by gossip.
@@ -101,7 +104,7 @@ impl NodeConfig {
             pending_bytes_max: 64 << 20,
             spare_pause: Duration::from_millis(8),
             compare_pause: Duration::from_secs(2),
-            leader_pause: Duration::from_secs(10),
+            leader_pause: LEADER_PAUSE,
         }
     }
 

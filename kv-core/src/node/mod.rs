@@ -81,7 +81,7 @@ use timestamps::oracle::Oracle;
 use txn::Transactions;
 
 pub use crate::raft::{LeaseConfig, Limits, Timings};
-pub use config::{ConfigError, ConfigErrors, NodeConfig};
+pub use config::{ConfigError, ConfigErrors, LEADER_PAUSE, NodeConfig};
 pub use io::{Arrival, Budget, Event, IgnoreReason, LinkState, Output, Start, TimerReason};
 pub use kv_types::availability::REACHABLE_WITHIN;
 pub use kv_types::status::{PeerStatus, ShardStatus, Status};

@@ -383,8 +383,13 @@ impl Scenario {
         cluster.watches_runs |=
             faults.iter().any(|fault| fault.kind() == FaultKind::Copy) || step_count(&["copy"]) > 0;
         let processes = (cluster.nodes + cluster.spares, workload.clients);
-        let (mut network, mut conditions) =
-            section(&mut reader, "network", |reader| network::read(reader, processes));
+        let needs_datagrams: bool = step_count(&["duplicate", "reorder"]) > 0
+            || faults
+                .iter()
+                .any(|fault| matches!(fault.kind(), FaultKind::Duplicate | FaultKind::Reorder));
+        let (mut network, mut conditions) = section(&mut reader, "network", |reader| {
+            network::read(reader, processes, needs_datagrams)
+        });
         conditions.event_time = section(&mut reader, "cpu", |reader| {
             reader.time("event_ms", 0.0, MILLISECOND, 0.0..=1_000.0)
         });
@@ -392,7 +397,7 @@ impl Scenario {
             (disk(reader), reader.choice("space", DiskSpace::Kept, &DISK_SPACES))
         });
         network::check_transport(&reader, &mut network, &faults);
-        if network.transport == Transport::Either && step_count(&["duplicate", "reorder"]) > 0 {
+        if network.transport == Transport::Either && needs_datagrams {
             network.transport = Transport::Datagrams;
         }
         check_availability(&reader, &cluster, &checks, &faults);
@@ -660,6 +665,9 @@ fn cluster(reader: &mut Reader<'_>, nodes: Option<u16>) -> Cluster {
         reader.time(key, default, MILLISECOND, 1.0..=600_000.0)
     };
     let written = reader.integer("nodes", 5, 1..=100) as u16;
+    let fixed_pause: Option<f64> = Some(kv_core::node::LEADER_PAUSE.as_secs_f64());
+    let usual_leader_pause: Option<f64> =
+        reader.choice("leader_pauses", fixed_pause, &[("fixed", fixed_pause), ("varied", None)]);
     let cluster = Cluster {
         nodes: nodes.unwrap_or(written),
         fewer_nodes: reader.optional_integer("fewer_nodes", 1..=99).map(|nodes| nodes as u16),
@@ -678,9 +686,10 @@ fn cluster(reader: &mut Reader<'_>, nodes: Option<u16>) -> Cluster {
             .optional_integer("lease_drift_max_ppm", 0..=500_000)
             .map(|ppm| ppm as u32),
         pending_bytes_max: reader.integer("pending_bytes_max", 64 << 20, 1_024..=1 << 30) as usize,
-        watches_runs: reader.choice("runs", false, &[("ignored", false), ("watched", true)]),
+        watches_runs: reader.choice("runs", true, &[("ignored", false), ("watched", true)]),
         leader_pause: reader
             .optional_number("leader_pause_seconds", 0.1..=3_600.0)
+            .or(usual_leader_pause)
             .map(|seconds| (seconds * SECOND) as u64),
         request_cost: reader.time("request_cost_ms", 0.0, MILLISECOND, 0.0..=1_000.0),
         gather: reader.time("gather_ms", 0.0, MILLISECOND, 0.0..=100.0),

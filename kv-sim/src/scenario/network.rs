@@ -48,7 +48,11 @@ pub(super) fn bandwidth(reader: &mut Reader<'_>) -> Option<u64> {
 }
 
 /// Reads the latencies and the bandwidth limits.
-pub(super) fn read(reader: &mut Reader<'_>, processes: (u16, u16)) -> (NetworkProfile, Conditions) {
+pub(super) fn read(
+    reader: &mut Reader<'_>,
+    processes: (u16, u16),
+    needs_datagrams: bool,
+) -> (NetworkProfile, Conditions) {
     let mut conditions = Conditions::default();
     conditions.bandwidth = bandwidth(reader);
     let default = latency(reader, LATENCY_KEYS, NetworkProfile::default().latency);
@@ -66,7 +70,10 @@ pub(super) fn read(reader: &mut Reader<'_>, processes: (u16, u16)) -> (NetworkPr
         }
         link
     });
-    let transport = reader.choice("transport", Transport::Either, &TRANSPORTS);
+    // `check_transport` turns `Either` into datagrams for the faults that need them.
+    let default_transport =
+        if needs_datagrams { Transport::Either } else { Transport::Connections };
+    let transport = reader.choice("transport", default_transport, &TRANSPORTS);
     (
         NetworkProfile {
             latency: default,

@@ -16,21 +16,9 @@ use crate::kv::note::Note;
 /// The distance between the correlation numbers of two lives of a client.
 pub(crate) const CORRELATIONS_PER_LIFE: u64 = 1 << 32;
 
-/// How requests are put into frames.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Framing {
-    /// One per frame, with its deadline, priority and user.
-    WithContext,
-    /// The requests of a step share frames.
-    Packed,
-    /// Its reads also share batches.
-    Batched,
-}
-
 /// The connections of one process.
 #[derive(Debug)]
 pub(crate) struct Line {
-    framing: Framing,
     packers: SortedMap<ProcessId, (RequestPacker, ReadBatcher)>,
     /// Added to correlation numbers, so that a restarted client ignores the replies to its earlier lives.
     pub(crate) correlation_base: u64,
@@ -43,9 +31,8 @@ pub(crate) struct Line {
 }
 
 impl Line {
-    pub(crate) fn new(framing: Framing) -> Self {
+    pub(crate) fn new() -> Self {
         Self {
-            framing,
             packers: SortedMap::new(),
             correlation_base: 0,
             heard_from: ProcessId::Server(0),
@@ -94,7 +81,7 @@ impl Line {
         }
     }
 
-    /// Sends a request to a node, directly or through a relay. Packed requests wait for [`Line::flush`].
+    /// Sends a request through a relay, or adds it to the batches that [`Line::flush`] sends, as kv-client does.
     pub(crate) fn send(
         &mut self,
         out: &mut Outbox<Note>,
@@ -109,22 +96,13 @@ impl Line {
         self.attempt_count += u64::from(matches!(request.body, ClientRequest::Eventual(_)));
         request.correlation += self.correlation_base;
         let server: ProcessId = server_at(to);
-        let frame: Frame = match self.framing {
-            Framing::WithContext => Frame::RequestWith(request, context),
-            Framing::Packed => {
-                return pack(&mut self.packers.entry(server).or_default().0, (request, context));
-            }
-            Framing::Batched => {
-                let (packer, batcher) = self.packers.entry(server).or_default();
-                let alone = batcher.push((request, context));
-                return alone.into_iter().for_each(|it| pack(packer, it));
-            }
-        };
-        let (client, frame) = (out.process(), wire::encode(&frame).into());
-        match relay {
-            Some(relay) => out.send(server_at(relay), Relayed { client, server, frame }.encode()),
-            None => out.send(server, frame),
+        if let Some(relay) = relay {
+            let (client, frame) =
+                (out.process(), wire::encode(&Frame::RequestWith(request, context)).into());
+            return out.send(server_at(relay), Relayed { client, server, frame }.encode());
         }
+        let (packer, batcher) = self.packers.entry(server).or_default();
+        batcher.push((request, context)).into_iter().for_each(|alone| pack(packer, alone));
     }
 
     /// Sends the packed requests at the end of a step.

@@ -23,7 +23,7 @@ use crate::engine::{
 use crate::kv::clients::caller::Caller;
 use crate::kv::clients::client::{Share, quiet};
 use crate::kv::clients::journal::CallLog;
-use crate::kv::clients::line::{Framing, Line};
+use crate::kv::clients::line::Line;
 use crate::kv::clients::recorder::Event;
 use crate::kv::clients::tasks::Store;
 use crate::kv::cluster::replica::address_of;
@@ -48,7 +48,6 @@ pub(crate) struct Setup {
     /// True if it asks for the outcome of unanswered writes, and if it reaches leaders through other nodes.
     pub(crate) settles: bool,
     pub(crate) relays: bool,
-    pub(crate) framing: Framing,
     pub(crate) priority: Priority,
     /// True if each call is an operation for the service metrics, and for a [`Recorder`](super::tasks::Recorder).
     pub(crate) measures_calls: bool,
@@ -70,20 +69,12 @@ impl Setup {
                 + scenario.membership().map_or(0, |_| scenario.cluster.spares),
             settles: true,
             relays: false,
-            framing: Framing::WithContext,
             priority: Priority::Normal,
             measures_calls: true,
             counts_calls: true,
             crash_rate: scenario.workload.abandon_rate,
             part_of: None,
         }
-    }
-
-    /// A client that reads indexes. Most batch their reads like kv-client, and every third sends them singly.
-    pub(crate) fn batching(scenario: &Scenario, share: &Share) -> Self {
-        let batches = share.client % 3 != 2;
-        let framing = if batches { Framing::Batched } else { Framing::WithContext };
-        Self { framing, ..Self::new(scenario) }
     }
 
     /// A client whose history is checked as a whole. Every second one is left with unknown outcomes.
@@ -125,7 +116,7 @@ impl Setup {
         runner.now = Instant::from_nanos(boot.now);
         let process = Shared::new(Process {
             runner,
-            line: Line::new(self.framing),
+            line: Line::new(),
             out: Outbox::of(boot.process),
             log: CallLog::default(),
             // After a crash, the first nodes may all be gone.

@@ -34,7 +34,7 @@ use crate::kv::checks::admission::Admission;
 use crate::kv::checks::cells::tap::Tap;
 use crate::kv::checks::leaders::{Meter, Placing};
 use crate::kv::checks::monitor::Probe;
-use crate::kv::clients::line::{Framing, Line};
+use crate::kv::clients::line::Line;
 use crate::kv::cluster::calendar::Calendar;
 use crate::kv::cluster::copies::Copies;
 use crate::kv::cluster::disks::{SEGMENT_BYTES, SLACK_BYTES, tree_options};
@@ -546,7 +546,7 @@ impl Joiner {
         let endpoints = (0..nodes + spares).map(ProcessId::Server).map(address_of).collect();
         let attempt_timeout = Duration::from_millis(500);
         let config = RouterConfig { attempt_timeout, ..RouterConfig::new(endpoints) };
-        let (router, line) = (Router::new(config, settings.seed), Line::new(Framing::WithContext));
+        let (router, line) = (Router::new(config, settings.seed), Line::new());
         let (ask_at, newest) = (Some(Instant::ZERO), settings.release.newest());
         Self { opened, router, line, newest, call: None, ask_at, storing: None, last_token }
     }
@@ -583,6 +583,7 @@ impl Joiner {
             match output {
                 RouterOutput::Send { to, request } => {
                     self.line.send(out, (&to, None), request, wire::Context::default());
+                    self.line.flush(out);
                 }
                 RouterOutput::Done { result, .. } => {
                     self.call = None;

@@ -23,7 +23,6 @@ use crate::kv::checks::timeline::Timeline;
 use crate::kv::clients::caller::Caller;
 use crate::kv::clients::client::Share;
 use crate::kv::clients::keys::{final_key, key, text_of};
-use crate::kv::clients::line::Framing;
 use crate::kv::clients::process::Setup;
 use crate::kv::clients::tasks::{self, Store};
 use crate::kv::clients::workload::{History, Workload};
@@ -64,7 +63,7 @@ impl Workload for Overload {
         let is_background: bool = self.tests_admission() && !share.client.is_multiple_of(2);
         let setup = Setup {
             settles: false,
-            framing: Framing::Packed,
+
             priority: if is_background { Priority::Background } else { Priority::Normal },
             counts_calls: false,
             ..Setup::new(scenario)

@@ -19,7 +19,6 @@ use super::tasks::{self, Proof, Recorder, Store};
 use crate::engine::{Boot, Draw as _, Rng};
 use crate::kv::clients::caller::Caller;
 use crate::kv::clients::client::Share;
-use crate::kv::clients::line::Framing;
 use crate::kv::clients::process::Setup;
 use crate::kv::clients::workload::{History, Workload};
 use crate::scenario::{Scenario, WorkloadKind};
@@ -48,7 +47,7 @@ impl Workload for Shortcut {
     fn client(&self, scenario: &Scenario, boot: Boot) -> Box<dyn Caller> {
         let (rng, share) = (Rng::fork(boot.seed, "operations", 0), Share::new(scenario, &boot));
         let (own, kind): (Scenario, Self) = (scenario.clone(), *self);
-        let setup = Setup { framing: Framing::Batched, ..Setup::new(scenario) };
+        let setup = Setup::new(scenario);
         setup.spawn(scenario, &boot, |store| async move {
             let (name, keys): (&str, u64) = (kind.kind().name, own.workload.keys);
             let mut client = Client { store: &store, rng, share, name, keys };

@@ -15,7 +15,7 @@ use crate::engine::tasks::TaskGroup;
 use crate::engine::{Completion, Input, Outbox, ProcessId, Violation, catch};
 use crate::kv::clients::completion;
 use crate::kv::clients::journal::CallLog;
-use crate::kv::clients::line::{CORRELATIONS_PER_LIFE, Framing, Line};
+use crate::kv::clients::line::{CORRELATIONS_PER_LIFE, Line};
 use crate::kv::clients::tasks::Event;
 use crate::kv::cluster::replica::address_of;
 use crate::kv::note::Note;
@@ -106,7 +106,7 @@ impl Host {
         Self {
             tasks: TaskGroup::new("application".into()),
             port: Port { mailbox: Arc::default(), waker: Waker::noop().clone(), endpoints },
-            line: Line::new(Framing::WithContext),
+            line: Line::new(),
             log: CallLog::default(),
             calls: BTreeMap::new(),
             counts_calls,
@@ -185,6 +185,7 @@ impl Host {
             Output::Send(to, relay, mut request, context) => {
                 request.correlation += client * CORRELATIONS_PER_LIFE;
                 self.line.send(out, (&to, relay.as_ref()), *request, context);
+                self.line.flush(out);
             }
             Output::Call(id, call) => {
                 self.calls

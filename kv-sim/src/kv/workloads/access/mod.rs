@@ -21,7 +21,6 @@ use kv_types::op::Key;
 use super::tasks::{self, Store};
 use crate::engine::{Boot, Draw as _, Rng};
 use crate::kv::clients::client::Share;
-use crate::kv::clients::line::Framing;
 use crate::kv::clients::process::Setup;
 use crate::kv::clients::workload::{History, Workload, crashing};
 use crate::scenario::{Scenario, WorkloadKind};
@@ -87,29 +86,24 @@ impl Workload for Access {
         }
         // The model must know when each change of the administrator is complete.
         let crash_rate: u32 = if share.client == 0 { 0 } else { scenario.workload.abandon_rate };
-        let framing = Framing::Batched;
-        Setup { crash_rate, framing, ..Setup::new(scenario) }.spawn(
-            scenario,
-            &boot,
-            |store| async move {
-                match share.client {
-                    0 if own.cluster.is_born_closed => {
-                        intrude(&store, &mut share).await;
-                        administer(&store, rng).await;
-                    }
-                    0 => administer(&store, rng).await,
-                    _ => {
-                        while store
-                            .until_crash(port::serve(&store, &mut rng, &mut share, &own))
-                            .await
-                            .is_none()
-                        {}
-                    }
+        Setup { crash_rate, ..Setup::new(scenario) }.spawn(scenario, &boot, |store| async move {
+            match share.client {
+                0 if own.cluster.is_born_closed => {
+                    intrude(&store, &mut share).await;
+                    administer(&store, rng).await;
                 }
-                store.with(|process| process.caller = Some(Caller::Port(Login::ANONYMOUS, 0)));
-                tasks::finish(&store, &own, share).await;
-            },
-        )
+                0 => administer(&store, rng).await,
+                _ => {
+                    while store
+                        .until_crash(port::serve(&store, &mut rng, &mut share, &own))
+                        .await
+                        .is_none()
+                    {}
+                }
+            }
+            store.with(|process| process.caller = Some(Caller::Port(Login::ANONYMOUS, 0)));
+            tasks::finish(&store, &own, share).await;
+        })
     }
 
     fn history(&self, scenario: &Scenario) -> Box<dyn History> {

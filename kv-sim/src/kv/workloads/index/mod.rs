@@ -10,7 +10,6 @@ mod program;
 use super::tasks::{self, Event, Proof, Recorder};
 use crate::engine::Boot;
 use crate::kv::clients::caller::Caller;
-use crate::kv::clients::client::Share;
 use crate::kv::clients::process::Setup;
 use crate::kv::clients::workload::{History, Workload, crashing};
 use crate::scenario::{Scenario, WorkloadKind};
@@ -26,7 +25,7 @@ impl Workload for Indexes {
     }
 
     fn client(&self, scenario: &Scenario, boot: Boot) -> Box<dyn Caller> {
-        let setup = Setup::batching(scenario, &Share::new(scenario, &boot));
+        let setup = Setup::new(scenario);
         setup.spawn(scenario, &boot, |store| program::Program::new(store, scenario, &boot).run())
     }
 

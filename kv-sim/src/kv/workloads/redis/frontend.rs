@@ -15,7 +15,6 @@ use crate::engine::{Boot, Outbox, ProcessId};
 use crate::kv::clients::caller::Caller;
 use crate::kv::clients::client::Share;
 use crate::kv::clients::keys::final_key;
-use crate::kv::clients::line::Framing;
 use crate::kv::clients::process::{Frontend, Process, Setup};
 use crate::kv::clients::tasks::Store;
 use crate::kv::cluster::replica::address_of;
@@ -51,8 +50,7 @@ pub(crate) fn spawn<P: Program>(
 ) -> Box<dyn Caller> {
     let (share, cluster) = (Share::new(scenario, boot), &scenario.cluster);
     let part_of: Option<u16> = P::IS_MORTAL.then_some(share.client as u16 % cluster.nodes);
-    let framing = Framing::Batched;
-    let setup = Setup { framing, part_of, ..Setup::new(scenario) };
+    let setup = Setup { part_of, ..Setup::new(scenario) };
     let addresses = |count: u16| (0..count).map(ProcessId::Server).map(address_of).collect();
     let mut config = Config::new(addresses(cluster.nodes));
     config.timeout = setup.timeout;

@@ -54,7 +54,7 @@ impl Workload for Sql {
         let engine: Engine = Engine::default().with_page_rows(3 + 2 * share.client as u32);
         let mut own: Scenario = scenario.clone();
         own.workload.keys = own.workload.keys.max(2);
-        Setup::batching(scenario, &share).spawn(scenario, &boot, |store| {
+        Setup::new(scenario).spawn(scenario, &boot, |store| {
             Program { store, engine, rng, share, scenario: own }.run()
         })
     }

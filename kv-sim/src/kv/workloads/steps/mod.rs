@@ -50,15 +50,19 @@ impl Workload for Steps {
     }
 
     fn check(&self, scenario: &Scenario) -> Result {
-        let is_calm: bool = scenario.faults.is_empty() && scenario.cluster.leader_pause.is_none();
+        let leaders_stay: bool = scenario
+            .cluster
+            .leader_pause
+            .is_some_and(|pause| Duration::from_nanos(pause).as_secs() >= 300);
+        let is_calm: bool = scenario.faults.is_empty() && leaders_stay;
         match is_calm
             && scenario.network.transport == Transport::Connections
             && scenario.cluster.shards > 1
         {
             true => Ok(()),
             false => Err(format!(
-                "\"{NAME}\" needs `network.transport = \"connections\"`, several shards, no faults and no \
-                 `cluster.leader_pause_seconds`"
+                "\"{NAME}\" needs `network.transport = \"connections\"`, several shards, no faults and \
+                 `cluster.leader_pause_seconds` of at least 300"
             )),
         }
     }
