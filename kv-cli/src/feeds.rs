@@ -120,12 +120,12 @@ fn follow(
         let (changes, cursor): (Vec<(Timestamp, Change)>, Option<Cursor>) =
             match next(session, &mut watch)? {
                 Event::Snapshot(keys) => (keys, None),
-                Event::Progress(cursor) => (Vec::new(), Some(cursor)),
+                Event::Progress(cursor) => (Vec::new(), Some(watch.scoped(cursor))),
                 Event::Commit(commit, cursor) => {
                     left -= 1;
                     (
                         commit.changes.into_iter().map(|change| (commit.version, change)).collect(),
-                        Some(cursor),
+                        Some(watch.scoped(cursor)),
                     )
                 }
             };

@@ -62,7 +62,7 @@ fn warn_of_default_ttl(session: &Session) {
     {
         output::warn(
             session,
-            "the key has the keyspace's default TTL, and may expire before its lease; leave out --sticky=false to avoid that",
+            "the key has the keyspace's default TTL, and may expire before its lease, unless it is sticky",
         );
     }
 }

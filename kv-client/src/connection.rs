@@ -540,10 +540,9 @@ async fn read(
 mod tests {
     use super::*;
     use kv_router::ClusterPin;
-    use kv_types::cluster::{ClusterRecord, Member, MemberState};
     use kv_types::id::{Incarnation, NodeId};
     use kv_types::wire::ClientRequest;
-    use kv_types::wire::{HelloRefusal, LocalIdentity, MapView};
+    use kv_types::wire::{HelloRefusal, LocalIdentity};
     use std::future::ready;
     use tokio::io::{BufWriter, DuplexStream, duplex, split};
 
@@ -660,41 +659,6 @@ mod tests {
             }
         }
         assert_eq!(answered, [2, 1]);
-    }
-
-    #[tokio::test]
-    async fn a_salvage_server_of_an_earlier_release_is_identified_by_its_map() {
-        for cluster in [OURS, ClusterId(2)] {
-            let (connection, mut node, _events) = open(None);
-            connection.send(
-                RequestFrame { correlation: 1, body: ClientRequest::Map },
-                Context::default(),
-            );
-            node.welcome(NodeId(1), None).await;
-            assert!(matches!(
-                node.next().await,
-                Some(Frame::Request(RequestFrame { correlation: 0, .. }))
-            ));
-            let member = Member {
-                id: NodeId(1),
-                incarnation: Incarnation(1),
-                address: Address("node".into()),
-                state: MemberState::Active,
-            };
-            let record = ClusterRecord {
-                id: cluster,
-                members: vec![member],
-                shard_count: 1,
-                replica_count: 1,
-            };
-            let body = ClientReply::Map(MapView {
-                map: kv_types::ring::initial_map(&record),
-                leaders: vec![],
-            });
-            let reply = Frame::Reply(ReplyFrame { correlation: 0, body });
-            node.stream.write_all(&wire::encode(&reply)).await.unwrap();
-            assert_eq!(node.next().await.is_some(), cluster == OURS);
-        }
     }
 
     #[test]

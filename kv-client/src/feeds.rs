@@ -57,7 +57,7 @@
 //!         Event::Progress(cursor) => cursor,
 //!         Event::Snapshot(_) => continue,
 //!     };
-//!     client.put("cursor/orders", cursor.to_string()).await?;
+//!     client.put("cursor/orders", watch.scoped(cursor).to_string()).await?;
 //! }
 //! # }
 //! ```
@@ -138,7 +138,7 @@ impl Watch {
         self.0.next().await
     }
 
-    /// Ties a cursor to the cluster and subject of this watch, like those of its events.
+    /// Ties a cursor of this watch to its cluster and subject. Store the result, and pass it to [`Start::Resume`].
     pub fn scoped(&self, cursor: Cursor) -> Cursor {
         self.0.scoped(cursor)
     }

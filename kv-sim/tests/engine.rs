@@ -79,7 +79,7 @@ fn the_same_seed_does_the_same() {
 fn the_hash_does_not_depend_on_the_build() {
     // Valid in debug and in release; a change of the engine or of the toy changes it.
     let hash = format!("{:016x}", ran(SHORT, 1).outcome.trace_hash);
-    assert_eq!(hash, "52e8a70ac2968239");
+    assert_eq!(hash, "c38f72a91a04d468");
 }
 
 #[test]

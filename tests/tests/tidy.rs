@@ -94,6 +94,29 @@ fn what_is_left_to_do_has_a_number() {
     check_rust_files(|_, text| lines(text, is_bad, "left to do, but without a number"));
 }
 
+/// A node runs only at the format version of the last release and newer, so a branch for an older one is dead code.
+#[test]
+fn only_the_old_apply_rules_name_an_unsupported_format_version() {
+    let forms = ["Level(N)", "level.0 < N", "level.0 >= N", "level.0 == N", "level.0 > N"];
+    let versions = 0..kv_types::level::FormatLevel::OLDEST.0;
+    let names: Vec<String> = versions
+        .flat_map(|version| forms.map(|form| form.replace('N', &version.to_string())))
+        .collect();
+    check_rust_files(|path, text| {
+        let is_source =
+            path.iter().any(|part| part == "src") && !path.ends_with("machine/old_rules.rs");
+        // A constant in an `impl` would be another way to name one.
+        let is_constant =
+            |line: &str| line.contains(": Self = Self(") && text.contains("impl FormatLevel");
+        let is_old = |line: &str| {
+            let line =
+                if is_constant(line) { line.replace("Self(", "Level(") } else { line.to_owned() };
+            is_source && names.iter().any(|name| line.contains(name))
+        };
+        lines(text, is_old, "an old format version outside of machine/old_rules.rs")
+    });
+}
+
 /// The name by which `.ci/run` leaves a test to `.ci/release`.
 const RELEASE_ONLY: &str = "fn release_only_";
 

@@ -69,7 +69,7 @@ pub enum Arrival {
     /// The wall clock at the time of the step, as the time since 1970 (UTC). It should come every few seconds, because
     /// clocks are corrected and machines are suspended. Jumps do no harm: timestamps follow at a limited speed.
     WallClock(Duration),
-    /// The [runs](kv_types::runs) of the data directory, which must be durable, and the place at which its log was opened.
+    /// The [runs](kv_types::runs) of the data directory, which must be durable, and where its log was opened.
     /// They make the node tell its directory from copies, and must come before the first output is taken.
     Runs(Box<Runs>, u64),
     /// The users and roles in the node's file: before the first request, and after each write of

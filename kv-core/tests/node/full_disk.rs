@@ -166,20 +166,28 @@ fn whoever_does_not_take_over_is_not_asked_again_before_another_one() {
 /// shards back once, when it has had room for long.
 #[test]
 fn preferred_leader_gets_its_shards_back_when_it_has_had_room_for_long() {
+    // Leaders go to their preferred nodes only under load.
+    let run_busy = |cluster: &mut Cluster, seconds: u32| {
+        for _ in 0..seconds {
+            let load = kv_types::wire::Load { executor_percent: 100, has_spare_processor: true };
+            (1..=3).for_each(|id| cluster.load(NodeId(id), load));
+            cluster.run(Duration::from_secs(1));
+        }
+    };
     let mut cluster = Cluster::formed(3);
     let map = cluster.node(ONE).map().expect("it runs").clone();
     let preferred = map.entry(SHARD).and_then(|entry| entry.leader).expect("there is one");
     set_full(&mut cluster, preferred, true);
-    cluster.run(Duration::from_secs(200));
+    run_busy(&mut cluster, 200);
     for _ in 0..2 {
         set_full(&mut cluster, preferred, false);
-        cluster.run(Duration::from_secs(100));
+        run_busy(&mut cluster, 100);
         assert_ne!(cluster.leader(SHARD), Some(preferred));
         set_full(&mut cluster, preferred, true);
-        cluster.run(Duration::from_secs(1));
+        run_busy(&mut cluster, 1);
     }
     set_full(&mut cluster, preferred, false);
-    cluster.run(Duration::from_secs(305));
+    run_busy(&mut cluster, 305);
     assert_eq!(cluster.leader(SHARD), Some(preferred));
 }
 

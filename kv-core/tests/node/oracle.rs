@@ -380,8 +380,8 @@ fn write_steadily(cluster: &mut Cluster, seconds: u64) -> Timestamp {
 }
 
 #[test]
-fn clock_part_moves_on_after_all_nodes_were_down() {
-    for outage in [600, 30 * 86_400].map(Duration::from_secs) {
+fn clock_part_catches_up_after_an_outage_that_is_too_long_to_skip() {
+    for outage in [8 * 86_400, 30 * 86_400].map(Duration::from_secs) {
         let mut cluster = Cluster::formed(3);
         put(&mut cluster, "k");
         (1..=3).for_each(|id| cluster.stop(NodeId(id)));

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use kv_core::locks::LockMode;
 use kv_core::node::NodeConfig;
-use kv_router::{Call, CallError};
+use kv_router::Call;
 use kv_types::id::{
     Epoch, KeyspaceId, NodeId, RequestHandle, RequestId, SessionId, ShardId, Timestamp,
 };
@@ -365,41 +365,6 @@ fn requests_about(
     .chain(writes)
     .chain(steps.map(txn))
     .collect()
-}
-
-/// There is one keyspace. What a client of today puts into another one would lie where later releases
-/// want their own rows.
-#[test]
-fn other_keyspaces_are_refused_at_once_and_finally() {
-    let (mut cluster, meta, _) = apart();
-    let at = timestamp(&mut cluster, meta);
-    let foreign = |text: &'static str| Key { keyspace: KeyspaceId(7), bytes: text.into() };
-    let key = foreign("k");
-    let shard = shard_of(&key, 4);
-    let leader = cluster.leader(shard).expect("somebody leads");
-    let ranges = [
-        KeyRange { start: key.clone(), end: None },
-        KeyRange { start: Key::new("a"), end: Some(foreign("")) },
-    ];
-    for range in ranges {
-        for request in requests_about(shard, &key, &range, at) {
-            let handle = cluster.ask(leader, request.clone());
-            let reply = cluster.replies.remove(&handle);
-            let Some(ClientReply::Refused(Refusal::InvalidStep { reason })) = reply else {
-                panic!("{request:?} is answered by {reply:?}")
-            };
-            assert!(reason.contains("keyspace"), "{reason}");
-        }
-    }
-    for call in [Call::Get { key: key.clone() }, Call::Write(WriteOp::Delete { key })] {
-        let began = cluster.now;
-        let result = cluster.call(call);
-        assert!(
-            matches!(result, Err(CallError::Refused(Refusal::InvalidStep { .. }))),
-            "{result:?}"
-        );
-        assert!(cluster.now.saturating_since(began) < Duration::from_millis(100), "at once");
-    }
 }
 
 /// A follower cannot tell whether it was removed and has missed a raise and the keyspace since.

@@ -114,7 +114,7 @@ pub(crate) fn answer(body: ClientReply) -> Frame {
 }
 
 pub(crate) fn hello(peer: Option<PeerHello>) -> Hello {
-    Hello { version_min: 8, version_max: 8, features: 0, cluster_name: Some("dev".into()), peer }
+    Hello { version_min: 12, version_max: 12, features: 0, cluster_name: Some("dev".into()), peer }
 }
 
 fn gossip(message: GossipMessage) -> Frame {

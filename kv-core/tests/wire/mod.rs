@@ -130,6 +130,7 @@ fn trailing_bytes_are_refused() {
 fn handshake_refuses_what_does_not_fit() {
     let refuses = |hello: &Hello| matches!(local().accept(hello), HelloReply::Refused(_));
     assert!(!refuses(&hello(None)));
+    assert!(refuses(&Hello { version_min: 8, version_max: 11, ..hello(None) }));
     assert!(refuses(&Hello { version_min: 200, version_max: 200, ..hello(None) }));
     assert!(refuses(&Hello { cluster_name: Some("other".into()), ..hello(None) }));
     let foreign =

@@ -38,11 +38,11 @@ fn undrop_does_not_bring_back_the_keys_of_ended_leases() {
 }
 
 #[test]
-fn put_in_a_transaction_attaches_its_key_and_a_new_ttl_replaces_the_lease() {
+fn put_in_a_transaction_attaches_its_key_and_a_new_ttl_keeps_the_lease() {
     let cluster = Cluster::start(1);
     let id: String = lease_with(&cluster, "a");
     cluster.kv("txn --file -").input(format!("put b 1 --lease {id}\n")).succeeds();
     cluster.kv("expire a 1h").succeeds();
     cluster.kv(&format!("lease revoke {id}")).succeeds();
-    cluster.check_values(&[("a", Some("1")), ("b", None)]);
+    cluster.check_values(&[("a", None), ("b", None)]);
 }

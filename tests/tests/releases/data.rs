@@ -65,7 +65,7 @@ fn check_whole(dir: &Path) {
 
 /// Gives each node its directory from an archive.
 #[track_caller]
-fn unpack(archive: &str, cluster: &Cluster) {
+pub(super) fn unpack(archive: &str, cluster: &Cluster) {
     let mut tar = Command::new("tar");
     tar.args(["--extract", "--file"]).arg(fixture(archive)).current_dir(cluster.path(""));
     assert!(tar.status().unwrap().success());
@@ -75,13 +75,13 @@ fn unpack(archive: &str, cluster: &Cluster) {
     }
 }
 
-fn start_all(cluster: &mut Cluster) {
+pub(super) fn start_all(cluster: &mut Cluster) {
     (0..cluster.size()).for_each(|at| cluster.restart(at));
     cluster.wait_until_ready();
 }
 
 /// Stops the nodes, none of which may have found corruption.
-fn stop_all(cluster: &mut Cluster) {
+pub(super) fn stop_all(cluster: &mut Cluster) {
     for at in 0..cluster.size() {
         assert!(wait::until("a status", || cluster.status(at)).damage.is_none());
         cluster.stop(at);

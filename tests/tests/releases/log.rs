@@ -10,7 +10,7 @@ use kv_storage::OpenOptions;
 use kv_storage::vfs::SimDisk;
 use kv_tests::workspace_root;
 use kv_types::id::{Incarnation, LogId, NodeId, ShardId};
-use kv_types::machine::Command;
+use kv_types::machine::{Command, Machine};
 use kv_types::storage::Entry;
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -54,13 +54,10 @@ fn check(name: &str) {
         let machine = engine.machine(shard).unwrap();
         let place = || format!("{name}: {shard} at {id}: {:?}", Command::decode(&entry.payload));
         assert_eq!(format!("{:016x}", machine.state_hash()), state_hash, "{}", place());
+        let stored = machine.encode();
+        assert_eq!(Machine::decode(&stored).unwrap().encode(), stored, "{}", place());
         if let Some(machine_hash) = words.get(5) {
-            assert_eq!(
-                format!("{:016x}", xxh3_64(&machine.encode())),
-                *machine_hash,
-                "{}",
-                place()
-            );
+            assert_eq!(format!("{:016x}", xxh3_64(&stored)), *machine_hash, "{}", place());
         }
     }
 }

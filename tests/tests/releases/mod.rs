@@ -2,6 +2,7 @@
 //! keep working. The evidence is in `tests/fixtures`.
 
 mod binaries;
+mod crashed;
 mod data;
 mod large_strings;
 mod log;
@@ -11,6 +12,7 @@ mod program;
 mod script;
 mod secure;
 mod transcript;
+mod unsupported;
 mod upgrade;
 
 use std::fmt::Debug;
@@ -32,7 +34,6 @@ fn start_old(old: &Release, node_count: usize) -> Cluster {
         cluster.start_with(at, old.kv_node(&cluster.command(at)));
     }
     cluster.wait_until_ready();
-
     cluster
 }
 

@@ -1,5 +1,5 @@
 //! A cluster of the last release is upgraded node by node while clients of that release and of this one
-//! work, one node goes back on the way, and the cluster is raised in the end.
+//! work and run `kv verify`, one node goes back on the way, and the cluster is raised in the end.
 //!
 //! What would go wrong: old and new nodes do not understand each other, or make different states of
 //! the same log; a node cannot read what another release has stored; a write that was acknowledged
@@ -13,7 +13,7 @@ use std::thread;
 
 use kv_check::Verdict;
 use kv_tests::cluster::Cluster;
-use kv_tests::process::Process;
+use kv_tests::process::{Process, wrapped};
 use kv_tests::recorder::Recorder;
 use kv_tests::release::{LAST, Release};
 use kv_tests::{build, content, wait, workspace_root};
@@ -68,6 +68,17 @@ impl Load {
         }
     }
 
+    /// Runs `kv verify` again and again. Each run must pass.
+    fn verify(&self, command: impl Fn() -> Command) {
+        while !self.is_over.load(Ordering::Relaxed) {
+            let output = command().args(["--clients", "2", "--min-ok", "1"]).output().unwrap();
+            if !output.status.success() {
+                self.is_over.store(true, Ordering::Relaxed);
+                panic!("{output:?}");
+            }
+        }
+    }
+
     /// Waits until more writes were acknowledged that had not begun yet.
     fn goes_on(&self, step: &str) {
         let count = || [&self.single, &self.pair].map(|it| it.load(Ordering::Relaxed));
@@ -81,7 +92,7 @@ impl Load {
 }
 
 /// Writes so much that every shard compares its states.
-fn pour(cluster: &Cluster, round: &str) {
+pub(super) fn pour(cluster: &Cluster, round: &str) {
     let client = cluster.client();
     let threads = 32;
     let each = 2 * SHARDS * CHECKPOINT_ENTRIES / threads;
@@ -259,6 +270,10 @@ pub(super) fn exchange_under_load(security: Security) {
         let add = ["--keyspace", "visits", "--quorum", "2", "counter", "add", "today"];
         let (load, kv) = (&load, &kv);
         scope.spawn(move || load.run(&load.visits, |_| (kv(&add), String::new())));
+        // The runs of the two differ in length, so their pauses do not coincide.
+        scope.spawn(move || load.verify(|| kv(&["verify", "--seconds", "5"])));
+        let new_kv = upgrade.cluster.kv("verify --seconds 7").into_command();
+        scope.spawn(move || load.verify(|| wrapped(Command::new("env"), &new_kv)));
         let ended = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
             upgrade.exchange_all(load);
             upgrade.raise(load);

@@ -92,16 +92,17 @@ fn writes_keep_unreadable_values_until_they_are_repaired() {
 fn new_tables_read_booleans_and_each_index_serves_only_its_own_rules() {
     let cluster = &Cluster::start(1);
     cluster.kv(r#"put new/1 {"paid":true,"qty":2.0}"#).succeeds();
-    rows(
-        cluster,
-        "CREATE TABLE old (paid INT, qty INT) ON JSON PREFIX 'new/'; CREATE INDEX v1 ON old (qty)",
-    );
+    // As an earlier release has stored it.
+    let old = r#"CREATE TABLE "old" ("paid" INTEGER, "qty" INTEGER) ON JSON PREFIX 'new/'"#;
+    rows(cluster, "CREATE TABLE old (paid INT)");
+    cluster.kv("--keyspace kv.system put table/default/old").arg(old).succeeds();
+    rows(cluster, "CREATE INDEX v1 ON old (qty)");
     rejected(cluster, "UPDATE old SET paid = TRUE", "cannot read 'true'");
     rows(cluster, "CREATE TABLE new (paid BOOLEAN, qty INT)");
     assert_eq!(rows(cluster, "SELECT * FROM new WHERE qty = 2 AND paid = TRUE"), "new/1,1,2");
     assert_eq!(
         rows(cluster, "CREATE INDEX v2 ON new (qty); SHOW INDEXES FROM new"),
-        "v1,new,$.qty:integer,0,no matching column v2,new,qty,0,ready"
+        "v1,new,$.qty:integer-strict,0,no matching column v2,new,qty,0,ready"
     );
     for (table, plan, found) in [("old", "v1;", ""), ("new", "v2;", "2")] {
         let query: String = format!("SELECT qty FROM {table} WHERE qty = 2");
@@ -112,7 +113,11 @@ fn new_tables_read_booleans_and_each_index_serves_only_its_own_rules() {
     assert_eq!(cluster.kv("get new/1").succeeds().stdout.trim(), r#"{"paid":false,"qty":3}"#);
     rejected(cluster, "UPDATE new SET paid = 2", "only TRUE, FALSE");
 
-    rejected(cluster, "ALTER TABLE old ADD COLUMN sent BOOLEAN", "rules of release 0.3.0");
+    rejected(
+        cluster,
+        "ALTER TABLE old ADD COLUMN sent BOOLEAN",
+        "strict types of an earlier release",
+    );
     rows(
         cluster,
         "ALTER TABLE old ADD COLUMN size SMALLINT; ALTER TABLE old ADD IF NOT EXISTS size INT",

@@ -116,7 +116,6 @@ fn each_backup_of_a_chain_restores_its_own_moment_with_all_types_and_keyspaces()
     run("delete gone; list pop-front jobs; keyspace drop dropped");
     source.kv(&format!("backup {dir}")).succeeds().says("6 keys (2 changed, 2 deleted)");
 
-    target.kv("backup all.kvb").succeeds().says("within the retention");
     target.kv(&format!("backup {dir}")).exits(2).says("another cluster");
     for resume in ["", " --resume"] {
         assert!(

@@ -147,7 +147,7 @@ mod feeds {
         loop {
             if let Event::Commit(commit, cursor) = watch.next().await? {
                 assert_eq!((commit.version, &commit.changes[0].key[..]), (version, &b"user/1"[..]));
-                return Ok(cursor.to_string());
+                return Ok(watch.scoped(cursor).to_string());
             }
         }
     }

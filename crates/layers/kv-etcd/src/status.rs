@@ -83,7 +83,7 @@ impl Status {
         RESET: UNAVAILABLE "the keyspace 'etcd' was removed or changed; retry the request",
         DROPPED: UNAVAILABLE "the keyspace 'etcd' was dropped; run 'kv keyspace undrop' or 'kv keyspace create'",
         RESTORING: UNAVAILABLE "the keyspace 'etcd' is being restored, or belongs to a standby; see 'kv restore'",
-        INDEXING: UNAVAILABLE "the keyspace 'etcd' is being indexed after an upgrade or a restore; retry in a few seconds",
+        INDEXING: UNAVAILABLE "the keyspace 'etcd' is being indexed after an upgrade or a restore; retry shortly",
         OVER_BUDGET: EXHAUSTED "the response is too large for this node; read in pages with a limit, or raise --memory",
     }
 

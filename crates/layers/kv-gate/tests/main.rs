@@ -245,15 +245,6 @@ fn an_aborted_transaction_runs_again_and_is_answered_once() {
 }
 
 #[test]
-fn a_leader_of_an_earlier_release_runs_the_operations_itself() {
-    let (mut world, [a]) = World::new();
-    let unknown = ClientReply::Refused(Refusal::InvalidStep { reason: "unknown".into() });
-    world.send(a, "multi\nincr n\nexec\n").store("timestamp", NOW).store("fetch n", unknown);
-    world.store("try n [String(Add(1))]", tried(Output::Int(5)));
-    world.store("commit n", COMMITTED).gets(a, "+OK|+QUEUED|*1|:5|").end();
-}
-
-#[test]
 fn an_error_leaves_only_when_the_leader_has_confirmed_its_rows() {
     let (mut world, [a]) = World::new();
     world

@@ -1,7 +1,7 @@
 //! The position of a watch, as text that an application can store.
 //!
-//! The text is `VERSION-KEYSPACE-CLUSTER-SUBJECT-CHECKSUM`, with hashes of the cluster id and the subject. Stored cursors
-//! of earlier releases can lack the two hashes. The checksum matters because a wrong digit would silently skip changes.
+//! The text is `VERSION-KEYSPACE-CHECKSUM`. A [scoped](crate::Watch::scoped) cursor also has hashes of the cluster id
+//! and the subject before the checksum, which matters because a wrong digit would silently skip changes.
 
 use std::fmt;
 use std::str::FromStr;
@@ -12,8 +12,7 @@ use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use crate::watch::Subject;
 
-/// A position in a keyspace's change feed, from which a watch can resume. It also identifies its cluster and its key or
-/// prefix, so that no other watch accepts it.
+/// A position in a keyspace's change feed, from which a watch can resume.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Cursor {
     /// The keyspace.

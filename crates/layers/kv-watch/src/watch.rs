@@ -88,7 +88,7 @@ pub enum Start {
     /// Deliver all commits after this version.
     After(Timestamp),
     /// Resume an earlier watch: deliver all commits after its cursor.
-    /// A cursor of another cluster, key or prefix is rejected.
+    /// A [scoped](Watch::scoped) cursor of another cluster, key or prefix is rejected.
     Resume(Cursor),
 }
 
@@ -230,7 +230,7 @@ impl<S: Store + 'static> Watch<S> {
         }
     }
 
-    /// Ties a cursor to the cluster and subject of this watch, like those of its events.
+    /// Ties a cursor to the cluster and subject of this watch, so that no other watch accepts it.
     pub fn scoped(&self, cursor: Cursor) -> Cursor {
         Cursor { scope: self.scope, ..cursor }
     }
@@ -291,18 +291,14 @@ impl<S: Store + 'static> Watch<S> {
         let keyspace: KeyspaceId = self.range.start.keyspace;
         loop {
             if let Some(commit) = self.ready.pop_front() {
-                let mut cursor = Cursor { keyspace, version: commit.version, scope: self.scope };
+                let mut cursor = Cursor::new(keyspace, commit.version);
                 planted!(
                     Mutant::CursorTooFar,
                     cursor.version = self.ready.front().map_or(self.mark, |next| next.version)
                 );
                 return Poll::Ready(Ok(Event::Commit(commit, cursor)));
             } else if self.progress.take_if(|due| *due <= self.mark).is_some() {
-                return Poll::Ready(Ok(Event::Progress(Cursor {
-                    keyspace,
-                    version: self.mark,
-                    scope: self.scope,
-                })));
+                return Poll::Ready(Ok(Event::Progress(Cursor::new(keyspace, self.mark))));
             }
             self.ask();
             if !self.take_answers(context)? {

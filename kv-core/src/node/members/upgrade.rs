@@ -14,8 +14,8 @@
 //! Two cases need no such round, because every node that can take part is known to support the level. There the first
 //! entry of each term raises the group, so a majority is enough, and everything that the leader proposes follows it:
 //!
-//! - Data below [`FormatLevel::OLDEST`]. A program that does not know that level cannot connect. A node locks its directory
-//!   only when it learns of the raise, so one that was upgraded alone by mistake can be downgraded.
+//! - Data below [`FormatLevel::OLDEST`]. A program that does not know that level cannot connect. A node locks its
+//!   directory only when it learns of the raise, so one that was upgraded alone by mistake can be downgraded.
 //! - A new cluster, whose founders agree on the level while they [form](super::formation) it.
 //!
 //! The meta leader also writes the addresses of members that have moved into the log.

@@ -1,7 +1,7 @@
 //! Steps of cluster time, as leader of the meta group: when to wait for one, and the requests of operators.
 //!
-//! [`cluster_time`](kv_types::cluster_time) has the rules by which apply steps. A step shortens the TTL of everything that
-//! was written after the outage and before the step, so the leader issues no timestamp in between.
+//! [`cluster_time`](kv_types::cluster_time) has the rules by which apply steps. A step shortens the TTL of everything
+//! that was written after the outage and before the step, so the leader issues no timestamp in between.
 
 use alloc::format;
 use alloc::vec::Vec;

@@ -22,7 +22,7 @@ pub(super) fn send(out: &mut String, from: NodeId, group: &Group, envelope: Enve
 
 fn show_payload(payload: &[u8]) -> String {
     match Command::decode(payload) {
-        Ok(Command::Level(_)) => "noop".into(),
+        Ok(Command::Noop | Command::Level(_)) => "noop".into(),
         Ok(Command::Configuration(configuration)) => configuration.to_string(),
         _ if payload.len() > 40 => format!("<{} bytes>", payload.len()),
         _ => String::from_utf8_lossy(payload).into_owned(),

@@ -234,7 +234,7 @@ impl Watcher {
             Event::Commit(commit, cursor) if is_large(commit.changes.iter(), &deferred) => {
                 let version = commit.version;
                 let changes = commit.changes.into_iter().map(|change| (version, change)).collect();
-                self.position = cursor;
+                self.position.version = cursor.version;
                 self.large =
                     Some(LargeEvent::new(budget, changes, deferred, Some(self.position)).await);
                 _ = write!(out, "data: {{\"version\":\"{version}\",\"changes\":[");
@@ -290,12 +290,12 @@ impl Watcher {
                 write_changes(keys.iter().map(|(version, key)| (*version, key)), out);
             }
             Event::Commit(commit, cursor) => {
-                self.position = cursor;
+                self.position.version = cursor.version;
                 write_id(self.position, out);
                 write_commit(commit.version, commit.changes.iter(), out);
             }
             Event::Progress(cursor) => {
-                (self.position, self.beginning) = (cursor, None);
+                (self.position.version, self.beginning) = (cursor.version, None);
                 write_id(self.position, out);
                 _ = write!(
                     out,

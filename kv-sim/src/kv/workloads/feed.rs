@@ -234,12 +234,16 @@ impl Program {
                 Err(error) => break error,
             }
             if rng.chance(30_000) {
-                let text: String = copy.cursor.to_string();
+                let is_scoped: bool = copy.cursor.version.millis().is_multiple_of(2);
+                let text: String =
+                    if is_scoped { watch.scoped(copy.cursor) } else { copy.cursor }.to_string();
                 drop(watch);
                 let away_ms: u64 = if rng.chance(100_000) { 2 * RETENTION_MS } else { 1_000 };
                 self.store.sleep(Duration::from_millis(rng.below(away_ms))).await;
                 let stored: Cursor = text.parse().expect("it is a cursor");
-                self.resume_elsewhere(stored).await;
+                if is_scoped {
+                    self.resume_elsewhere(stored).await;
+                }
                 match begin(Start::Resume(stored)).await {
                     Ok(resumed) => watch = resumed,
                     Err(error) => break error,

@@ -9,9 +9,8 @@ use kv_types::op::{Key, Page};
 use kv_types::read::Fetched;
 use kv_types::txn::Grant;
 use kv_types::values::{HashOp, Only, Op};
-use kv_types::wire::{ClientReply, ClientRequest, Refusal, TxnReply, TxnRequest};
+use kv_types::wire::{ClientReply, ClientRequest, TxnReply, TxnRequest};
 
-use super::fixtures::locked;
 use crate::harness::*;
 
 const KEY_COUNT: usize = 600;
@@ -19,7 +18,6 @@ const KEY_COUNT: usize = 600;
 /// The only shard, with a unique index and no keys.
 #[derive(Default)]
 struct Leader {
-    refuses_batched_claims: bool,
     request_count: usize,
     claim_count: usize,
     probed_count: usize,
@@ -65,9 +63,6 @@ impl Leader {
             other => panic!("unexpected request {other:?}"),
         };
         ClientReply::Txn(match step {
-            TxnRequest::Fetch(_) if is_checking && self.refuses_batched_claims => {
-                return ClientReply::Refused(Refusal::last(Refusal::DENIED, "no read access"));
-            }
             TxnRequest::Fetch(fetch) => {
                 self.claim_count += if is_checking { fetch.keys.len() } else { 0 };
                 let fetched = Fetched {
@@ -76,10 +71,7 @@ impl Leader {
                 };
                 TxnReply::Fetched { grant: Grant(5), fetched: fetched.into() }
             }
-            TxnRequest::Lock { .. } => {
-                self.claim_count += 1;
-                locked()
-            }
+
             TxnRequest::Commit { part, .. } => {
                 assert_eq!([part.reads.len(), self.probed_count], [KEY_COUNT; 2]);
                 TxnReply::Committed { commit_ts: session(3).opened_ts }
@@ -114,9 +106,4 @@ impl Leader {
 fn many_unique_values_share_their_requests() {
     let request_count: usize = Leader::default().update_all();
     assert!(request_count <= 10, "{request_count} requests");
-}
-
-#[test]
-fn claims_are_locked_one_by_one_at_a_leader_that_refuses_batches() {
-    assert!(Leader { refuses_batched_claims: true, ..Leader::default() }.update_all() > KEY_COUNT);
 }

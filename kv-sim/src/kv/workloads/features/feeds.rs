@@ -266,9 +266,10 @@ impl Tenant {
     pub(super) async fn resume_watch(&mut self, rng: &mut Rng) -> Result {
         let Some(mut follower) = self.follower.take() else { return Ok(()) };
         let cursor: Cursor = follower.cursor;
-        let stored: String = cursor.to_string();
+        let stored: String = follower.watch().scoped(cursor).to_string();
         let resume = Start::Resume(stored.parse().map_err(CallError::from)?);
-        let start: Start = pick(rng, &[resume, Start::After(cursor.version)]);
+        let start: Start =
+            pick(rng, &[resume, Start::Resume(cursor), Start::After(cursor.version)]);
         let watch: Watch<Connection> =
             match self.begin_watch(self.admin.unreliable(rng, 100), &follower.subject, start).await
             {

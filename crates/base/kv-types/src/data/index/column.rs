@@ -22,9 +22,9 @@ use crate::values::ValueError;
 pub enum ColumnType {
     /// Any hash field, or a JSON string. Sorted in byte order.
     Text,
-    /// A 64-bit decimal integer without a fraction or exponent. Indexes and tables from before 0.6.0 can have this type.
+    /// A 64-bit decimal integer without a fraction or exponent. Columns from before 0.6.0 can have this type.
     StrictInteger,
-    /// A finite number, rounded to a 64-bit float. Indexes and tables from before 0.6.0 can have this type.
+    /// A finite number, rounded to a 64-bit float. Columns from before 0.6.0 can have this type.
     StrictFloat,
     /// A whole 64-bit number in any notation, such as `7.0`. `true` and `false` are 1 and 0.
     Integer,
