@@ -35,7 +35,7 @@ pub(crate) struct BackupArgs {
     /// Save only the changed elements of large values in change files. With false, they are saved whole.
     #[arg(long, value_name = "BOOL", default_value_t = true, action = clap::ArgAction::Set)]
     #[arg(num_args = 0..=1, require_equals = true, default_missing_value = "true")]
-    #[arg(value_parser = clap::builder::BoolishValueParser::new())]
+    #[arg(value_parser = clap::builder::BoolishValueParser::new(), hide_possible_values = true)]
     backup_patches: bool,
 }
 

@@ -66,7 +66,12 @@ impl Rest {
 
     pub(super) fn on_output(&mut self, (server, now): (usize, u64), output: &Output) {
         if let Output::Send(frame) = output {
-            self.message_count += if now < self.safety { frame.messages.len() as u64 } else { 0 };
+            // Every frame has a stamp, which is no traffic of its own.
+            let is_stamp = |it: &&PeerMessage| {
+                matches!(it, PeerMessage::Run(kv_types::runs::RunMessage::Stamp { .. }))
+            };
+            let count: usize = frame.messages.iter().filter(|it| !is_stamp(it)).count();
+            self.message_count += if now < self.safety { count as u64 } else { 0 };
             frame.messages.iter().for_each(|message| self.note_removal(message));
         }
         if self.opened.is_none() {

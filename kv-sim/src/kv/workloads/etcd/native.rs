@@ -112,7 +112,9 @@ impl Client {
         }
         let mut renewed_at: Duration = tasks::true_time(store);
         let native = self.leases.grant(number, TTL).await?;
-        self.leases.put(native, key, stored, false).await?;
+        self.leases.put(native, key.clone(), stored, false).await?;
+        // Waits until the shard has the key, as the activation does for the real ones.
+        store.call(Call::Get { key }).await?;
         self.lease = id;
         for _ in 0..8 {
             let sent_at: Duration = tasks::true_time(store);
