@@ -314,6 +314,11 @@ impl Failure {
                 _ => {}
             }
         }
+        if let Self::Client(ClientError::Call { connections, .. }) = self
+            && let Some(advice) = connections.iter().find_map(|it| release_advice(&it.error))
+        {
+            return advice;
+        }
         match if let Self::Client(error) = self { error.kind() } else { None } {
             Some(ErrorKind::WrongType) => {
                 return "Use a command for that type (see 'kv help'), or delete the key first.";
@@ -363,6 +368,18 @@ impl Failure {
             _ => "See 'kv help'.",
         }
     }
+}
+
+/// The advice for a node whose release is too far from this one.
+fn release_advice(error: &kv_client::ConnectionError) -> Option<&'static str> {
+    use kv_types::wire::{HelloRefusal, VERSION_OLDEST};
+    let kv_client::ConnectionError::Refused(HelloRefusal::Version { max, .. }) = error else {
+        return None;
+    };
+    Some(match *max < VERSION_OLDEST {
+        true => "The nodes are too old for this kv. Upgrade them, or use the kv of their release.",
+        false => "This kv is too old for the nodes. Upgrade it.",
+    })
 }
 
 /// The beginning of a message about a line of a script.

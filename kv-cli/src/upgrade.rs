@@ -43,14 +43,19 @@ impl View {
         let heard = peers.filter(|peer| !peer.release.software.is_empty());
         let heard = heard.map(|peer| (peer.node, peer.release.clone())).collect();
         let begun = Instant::now();
-        let mut levels = session.client.levels()?;
-        while levels.members.iter().any(|(_, level)| level.is_none())
-            && begun.elapsed() < ANSWER_PATIENCE
-        {
+        let mut view = Self { map, heard, levels: session.client.levels()? };
+        // The leader keeps a member's answer for this long, so until then it may be that of a previous binary.
+        while !view.is_complete() && begun.elapsed() < ANSWER_PATIENCE {
             thread::sleep(PAUSE);
-            levels = session.client.levels()?;
+            view.levels = session.client.levels()?;
         }
-        Ok(Self { map, heard, levels })
+        Ok(view)
+    }
+
+    /// Returns whether all members have answered, and there is nothing to finalize.
+    fn is_complete(&self) -> bool {
+        self.levels.level >= self.newest()
+            && self.levels.members.iter().all(|(_, level)| level.is_some())
     }
 
     fn level_of(&self, node: NodeId) -> Option<&MemberLevel> {
@@ -157,6 +162,14 @@ pub(crate) fn run(
     let to = view.newest();
     let levels = loop {
         let levels = session.client.levels().map_err(Failure::Unwatched)?;
+        let is_too_old =
+            |level: &Option<MemberLevel>| level.as_ref().is_some_and(|it| it.newest < to);
+        if let Some((node, _)) = levels.members.iter().find(|(_, level)| is_too_old(level)) {
+            say(&format!(
+                "{node} was downgraded meanwhile; the upgrade continues when you upgrade or remove it"
+            ));
+            return Ok(ExitCode::Unknown);
+        }
         let mut members = levels.members.iter();
         if levels.level >= to
             && members.all(|(_, it)| it.as_ref().is_some_and(|it| it.behind_count == 0))

@@ -5,7 +5,10 @@ use kv_tests::process::Process;
 use kv_tests::release::{LAST, Release};
 use kv_tests::run::Run;
 use kv_tests::{build, wait};
+use kv_types::id::{NodeId, ShardId};
+use kv_types::level::FormatLevel;
 
+use super::data::unpack;
 use super::transcript::{check, check_with};
 use super::upgrade::{Security, exchange_under_load};
 use super::{large_strings, program, result_of, run_program, start_old};
@@ -20,6 +23,47 @@ fn nodes_of_the_last_release_are_exchanged_one_by_one_under_load() {
 #[ignore = "needs the binaries of release 0.5.0, curl and redis-cli"]
 fn nodes_of_the_last_release_are_exchanged_one_by_one_with_tls_and_users() {
     exchange_under_load(Security::TlsAndUsers);
+}
+
+/// A node of this release relies on the format version of the last one, also while an old node leads.
+#[test]
+#[ignore = "needs the binaries of release 0.5.0"]
+fn the_first_new_node_finalizes_an_unfinished_upgrade_to_the_last_release() {
+    let (old, mut cluster) = (Release::build(LAST), Cluster::builder(3).prepare());
+    unpack("r3/crashed/nodes.tar.gz", &cluster);
+    (0..3).for_each(|at| cluster.start_with(at, old.kv_node(&cluster.command(at))));
+    cluster.wait_until_ready();
+    assert_eq!(cluster.client().levels().unwrap().level.0, 3);
+    let leaders = cluster.client().map().unwrap().leaders;
+    let follower =
+        (0..3).find(|at| !leaders.contains(&(ShardId::META, NodeId(*at as u64 + 1)))).unwrap();
+
+    cluster.stop(follower);
+    cluster.restart(follower);
+    wait::until("the raise", || {
+        (cluster.client().levels().ok()?.level == FormatLevel::OLDEST).then_some(())
+    });
+    cluster.shell("kv put sticky 1 --lease $(kv lease grant 1m)").succeeds();
+}
+
+/// The meta leader remembers for a moment what a member's previous binary has answered.
+#[test]
+#[ignore = "needs the binaries of release 0.5.0"]
+fn finalizing_sees_a_restart_that_has_just_happened() {
+    let old = Release::build(LAST);
+    let mut cluster = Cluster::builder(3).options(&["--level", "4"]).start();
+    let leaders = cluster.client().map().unwrap().leaders;
+    let follower =
+        (0..3).find(|at| !leaders.contains(&(ShardId::META, NodeId(*at as u64 + 1)))).unwrap();
+    cluster.kv("cluster upgrade --check").succeeds();
+
+    cluster.kill(follower);
+    cluster.start_with(follower, old.kv_node(&cluster.command(follower)));
+    cluster.kv("cluster upgrade").exits(2).says("blocked by");
+    cluster.kill(follower);
+    cluster.restart(follower);
+    cluster.wait_until_ready();
+    cluster.kv("cluster upgrade").succeeds();
 }
 
 #[test]

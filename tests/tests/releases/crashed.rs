@@ -75,7 +75,7 @@ fn open_without_a_member(release: &str) {
         assert!(!read.status.success(), "{release}: it serves a client without a login");
         (read.status.code() == Some(2)).then_some(())
     });
-    cluster.kv("--secret-file token role grant anonymous admin").succeeds();
+    cluster.kv("--secret-file token role grant anonymous admin *").succeeds();
 
     cluster.wait_until_ready();
     pour(&cluster, "new");

@@ -36,7 +36,7 @@ fn release_only_a_node_that_is_upgraded_alone_by_mistake_can_go_back() {
     let (old, mut cluster) = (Release::build(UNSUPPORTED), Cluster::builder(3).prepare());
     (0..3).for_each(|at| cluster.start_with(at, old.kv_node(&cluster.command(at))));
     old_kv(&old, &cluster, "--timeout 60 put before 1").succeeds();
-    cluster.kv("--timeout 2 get before").exits(3).says(ADVICE);
+    cluster.kv("--timeout 2 get before").exits(3).says("The nodes are too old");
 
     cluster.stop(0);
     cluster.restart(0);

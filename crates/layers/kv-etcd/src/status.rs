@@ -108,6 +108,8 @@ impl Status {
             Refusal::Overloaded | Refusal::Other { code: Refusal::LIMITED, .. } => {
                 Self::TOO_MANY_REQUESTS
             }
+            // A leader of the last release says this while its own upgrade is being finalized.
+            Refusal::Other { code: Refusal::NEEDS_LEVEL, .. } => other(Code::UNAVAILABLE),
             Refusal::Other { code: Refusal::DENIED, .. } => Self::DENIED,
             Refusal::Other { code: Refusal::NO_LOGIN, .. } => Self::INVALID_TOKEN,
             Refusal::Other { code, .. } => match ErrorKind::from_code(*code) {

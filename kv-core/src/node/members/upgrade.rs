@@ -278,6 +278,12 @@ impl Upgrade {
                 self.learn_level(core, level);
                 let own = LevelMessage::Member(self.own_level(core));
                 core.outbox.send(from, PeerMessage::Level(own));
+                if lock < FormatLevel::OLDEST {
+                    // The leader runs the last release, whose upgrade was never finalized, and rejects requests that
+                    // this node relies on. With its directory locked, it resumes the raise like an interrupted one.
+                    let request = LevelMessage::Cluster { level, lock: FormatLevel::OLDEST };
+                    core.outbox.send(from, PeerMessage::Level(request));
+                }
             }
             LevelMessage::Member(level) => {
                 self.heard.insert(from, (core.now, level));

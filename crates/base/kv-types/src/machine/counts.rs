@@ -67,7 +67,7 @@ impl KeyCounts {
     /// Follows a write that changes the [end](end_of) of a key from `old` to `new`.
     pub(super) fn note(&mut self, key: &Key, at: Timestamp, [old, new]: [u64; 2]) {
         let is_counted: bool = self.uncounted.as_ref().is_none_or(|first| key < first);
-        if old == new || !(is_counted || planted!(UncountedKeyCounted)) {
+        if old == new || !is_counted {
             return;
         }
         if old == 0 {

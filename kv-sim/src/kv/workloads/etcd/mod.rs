@@ -174,6 +174,7 @@ impl Client {
                 12 => Box::pin(self.read_old()).await,
                 13..15 => Box::pin(self.write_natively()).await,
                 15 if kind == Etcd::Migration => Box::pin(self.use_native_lease()).await,
+                16 if kind == Etcd::Migration => Box::pin(self.list_old_keys()).await,
                 _ => Box::pin(self.transact()).await,
             };
         }

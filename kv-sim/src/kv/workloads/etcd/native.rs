@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use kv_etcd::messages::Lease;
+use kv_etcd::messages::{Lease, RangeRequest};
 use kv_etcd::{Result, Status};
 use kv_router::Call;
 use kv_task::{Attempts, Store as _, answer, catalog, transact};
@@ -97,6 +97,19 @@ impl Client {
         })
         .await
         .map(drop)
+    }
+
+    /// The keys from before the activation must all be in the history.
+    pub(super) async fn list_old_keys(&self) -> Result {
+        let request = RangeRequest {
+            key: "a/".into(),
+            range_end: "a0".into(),
+            count_only: true,
+            ..Default::default()
+        };
+        let count: i64 = self.session().range(request).await?.count;
+        self.oracle.equal("the number of old keys", &count, &(OLD_KEYS as i64));
+        Ok(())
     }
 
     /// Stores a lease with a key as release 0.4.0 did, and renews it through the etcd API for longer than its TTL.

@@ -297,8 +297,6 @@ declare_mutants! {
     ChunksReadAtNewest = "chunks-read-at-newest",
     /// A transaction takes a chunked string that it has updated on a draft for a missing key.
     OwnChunksUnread = "own-chunks-unread",
-    /// A new key is counted at once, and again when the count of older keys reaches it.
-    UncountedKeyCounted = "uncounted-key-counted",
     /// The number of keys at a timestamp includes later writes.
     CountShowsLaterWrites = "count-shows-later-writes",
     /// The number of keys includes those that have expired and are not swept.
@@ -604,7 +602,7 @@ declare_mutants! {
     EtcdRenewalIgnored = "etcd-renewal-ignored",
     /// An entry ends its search for expired etcd leases with a page, which differs between replicas.
     EtcdWorkCountedByPages = "etcd-work-counted-by-pages",
-    /// An upgrade leaves an existing etcd key out of the history.
+    /// The activation leaves an existing etcd key out of the history.
     EtcdOldKeySkipped = "etcd-old-key-skipped",
 
     // Transactions under contention.
