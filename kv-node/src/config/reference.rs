@@ -94,7 +94,7 @@ fn cells(option: &Arg, reads_environment: bool) -> Vec<String> {
         .iter()
         .map(|value| format!("`{}`", value.get_name()))
         .collect();
-    if !choices.is_empty() {
+    if !choices.is_empty() && !option.is_hide_possible_values_set() {
         write!(description, " One of {}.", choices.join(", ")).unwrap();
     }
     let mut cells: Vec<String> = vec![format!("`{option}`")];
