@@ -38,12 +38,21 @@ fn the_first_new_node_finalizes_an_unfinished_upgrade_to_the_last_release() {
     let follower =
         (0..3).find(|at| !leaders.contains(&(ShardId::META, NodeId(*at as u64 + 1)))).unwrap();
 
+    // The third member is down, so a raise that waits for all members would never end.
+    let third =
+        (0..3).rfind(|at| !leaders.contains(&(ShardId::META, NodeId(*at as u64 + 1)))).unwrap();
+    cluster.stop(third);
     cluster.stop(follower);
     cluster.restart(follower);
     wait::until("the raise", || {
-        (cluster.client().levels().ok()?.level == FormatLevel::OLDEST).then_some(())
+        let levels = cluster.client().levels().ok()?;
+        let mut members = levels.members.iter().filter_map(|(_, member)| member.as_ref());
+        (levels.level == FormatLevel::OLDEST && members.all(|it| it.behind_count == 0))
+            .then_some(())
     });
     cluster.shell("kv put sticky 1 --lease $(kv lease grant 1m)").succeeds();
+    cluster.start_with(third, old.kv_node(&cluster.command(third)));
+    cluster.wait_until_ready();
 }
 
 /// The meta leader remembers for a moment what a member's previous binary has answered.

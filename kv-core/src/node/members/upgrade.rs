@@ -278,10 +278,11 @@ impl Upgrade {
                 self.learn_level(core, level);
                 let own = LevelMessage::Member(self.own_level(core));
                 core.outbox.send(from, PeerMessage::Level(own));
-                if lock < FormatLevel::OLDEST {
+                if level < FormatLevel::OLDEST {
                     // The leader runs the last release, whose upgrade was never finalized, and rejects requests that
-                    // this node relies on. With its directory locked, it resumes the raise like an interrupted one.
-                    let request = LevelMessage::Cluster { level, lock: FormatLevel::OLDEST };
+                    // this node relies on. Once it knows the level, all leaders raise their groups, as this node would.
+                    let oldest = FormatLevel::OLDEST;
+                    let request = LevelMessage::Cluster { level: oldest, lock: oldest };
                     core.outbox.send(from, PeerMessage::Level(request));
                 }
             }
