@@ -71,7 +71,7 @@ impl Load {
     /// Runs `kv verify` again and again. Each run must pass.
     fn verify(&self, command: impl Fn() -> Command) {
         while !self.is_over.load(Ordering::Relaxed) {
-            let output = command().args(["--clients", "2", "--min-ok", "1"]).output().unwrap();
+            let output = command().args(["--clients", "1", "--min-ok", "1"]).output().unwrap();
             if !output.status.success() {
                 self.is_over.store(true, Ordering::Relaxed);
                 panic!("{output:?}");
@@ -270,10 +270,12 @@ pub(super) fn exchange_under_load(security: Security) {
         let add = ["--keyspace", "visits", "--quorum", "2", "counter", "add", "today"];
         let (load, kv) = (&load, &kv);
         scope.spawn(move || load.run(&load.visits, |_| (kv(&add), String::new())));
-        // The runs of the two differ in length, so their pauses do not coincide.
-        scope.spawn(move || load.verify(|| kv(&["verify", "--seconds", "5"])));
-        let new_kv = upgrade.cluster.kv("verify --seconds 7").into_command();
-        scope.spawn(move || load.verify(|| wrapped(Command::new("env"), &new_kv)));
+        // This is costly, so only one test does it. The runs differ in length, so that their pauses do not coincide.
+        if security == Security::None {
+            scope.spawn(move || load.verify(|| kv(&["verify", "--seconds", "5"])));
+            let new_kv = upgrade.cluster.kv("verify --seconds 7").into_command();
+            scope.spawn(move || load.verify(|| wrapped(Command::new("env"), &new_kv)));
+        }
         let ended = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
             upgrade.exchange_all(load);
             upgrade.raise(load);
