@@ -1,8 +1,8 @@
-//! Followers that lag: how a follower knows that it does, and which entries its leader keeps for it.
+//! Followers that lag: how a follower knows that it does, and which entries the other replicas keep for it.
 //!
 //! Safety does not depend on this module. A follower that was away, or has just installed a snapshot, lacks what was
 //! written meanwhile. If the leader released those entries, the follower would need another snapshot, and under a
-//! steady load it would never catch up.
+//! steady load it would never catch up. The other followers keep them too, because one of them is the next leader.
 
 use core::time::Duration;
 
@@ -55,6 +55,22 @@ impl Lag {
     }
 }
 
+/// What a follower knows of the slowest voter: whether `held_by_all` keeps rising.
+#[derive(Debug, Default)]
+pub(super) struct SlowestVoter {
+    /// The first of the latest appends that have shown no progress.
+    stalled_since: Option<Instant>,
+    /// Only appends change this, because nobody can make progress during an election.
+    is_responsive: bool,
+}
+
+impl SlowestVoter {
+    pub(super) fn on_append(&mut self, now: Instant, has_progressed: bool, patience: Duration) {
+        self.stalled_since = if has_progressed { None } else { self.stalled_since.or(Some(now)) };
+        self.is_responsive = self.stalled_since.is_none_or(|since| now < since + patience);
+    }
+}
+
 impl Group {
     /// Returns whether this replica is a voter that is too far behind its leader to help commit new entries.
     pub(crate) fn is_catching_up(&self, now: Instant) -> bool {
@@ -63,18 +79,23 @@ impl Group {
             && self.configuration().is_voter(self.config.me)
     }
 
-    /// As leader: the index after which responsive followers still need all entries.
+    /// The index after which responsive replicas still need all entries.
     pub(crate) fn needed_after(&self, now: Instant) -> Option<LogIndex> {
-        let State::Leader(leadership) = &self.state else { return None };
         planted!(CatchUpLogReleased, return None);
+        let mut by_slowest: Option<LogIndex> =
+            self.slowest.is_responsive.then_some(self.held_by_all);
+        planted!(NextLeaderReleasesLog, by_slowest = None);
+        let State::Leader(leadership) = &self.state else { return by_slowest };
         let oldest: Instant = now - self.config.timings.election_max;
+        // A new leader does not know yet how far its followers are.
+        let inherited: Option<LogIndex> = by_slowest.filter(|_| leadership.elected_at >= oldest);
         let served = leadership.followers.iter().filter(|(peer, progress)| {
             let is_in_log: bool =
                 progress.mode != Mode::Snapshot && progress.matched >= self.log.floor().index;
             // A follower with a full disk may ignore entries for as long as that lasts.
             is_in_log && progress.contact >= oldest && !self.disks.is_full(**peer)
         });
-        served.map(|(_, progress)| progress.matched).min()
+        served.map(|(_, progress)| progress.matched).chain(inherited).min()
     }
 
     /// The memory that the entries up to `flushed` take. Only other replicas can still need them.
@@ -119,6 +140,17 @@ mod tests {
         assert_eq!(after(Lag::default(), appends), [false, true, true, true, false]);
         assert_eq!(after(Lag::UNKNOWN, appends), [true, true, true, true, false]);
         assert_eq!(after(Lag::after_snapshot(at(1)), appends), [true, true, true, true, false]);
+    }
+
+    #[test]
+    fn the_slowest_voter_is_absent_once_appends_have_shown_no_progress_for_long() {
+        let mut slowest = SlowestVoter::default();
+        let appends = [(0, true), (9, false), (10, false), (11, false), (12, true)];
+        let verdicts = appends.map(|(second, has_progressed)| {
+            slowest.on_append(at(second), has_progressed, Duration::from_secs(2));
+            slowest.is_responsive
+        });
+        assert_eq!(verdicts, [true, true, true, false, true]);
     }
 
     #[test]

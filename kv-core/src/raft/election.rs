@@ -297,6 +297,7 @@ impl Group {
         self.hasty_campaigns = 0;
         self.state = State::Leader(Leadership {
             term_start: next,
+            elected_at: now,
             followers,
             uncommitted_bytes: 0,
             transfer: None,

@@ -107,7 +107,7 @@ use kv_types::wire::{RaftMessage, VoteKind};
 use smallvec::SmallVec;
 
 use crate::tables::InlineMap;
-use catch_up::Lag;
+use catch_up::{Lag, SlowestVoter};
 use changes::Configurations;
 use disks::Disks;
 use log::Log;
@@ -216,6 +216,7 @@ enum State {
 struct Leadership {
     /// The index of the no-op with which the term started.
     term_start: LogIndex,
+    elected_at: Instant,
     /// All members but this one.
     followers: InlineMap<NodeId, Progress>,
     /// Bytes proposed in this term and not committed.
@@ -277,6 +278,7 @@ pub struct Group {
     appends_due: bool,
     disks: Disks,
     lag: Lag,
+    slowest: SlowestVoter,
     outbox: Vec<Envelope>,
     contradictions: Vec<(NodeId, Contradiction)>,
 }
@@ -326,6 +328,7 @@ impl Group {
             appends_due: false,
             disks: Disks::default(),
             lag: Lag::UNKNOWN,
+            slowest: SlowestVoter::default(),
             outbox: Vec::new(),
             contradictions: Vec::new(),
         };
@@ -521,14 +524,12 @@ impl Group {
             }
             RaftMessage::Append { term, prev, commit, held_by_all, entries } => {
                 let told = LeaderCommit { commit, held_by_all };
+                let held_before: LogIndex = self.held_by_all;
                 self.on_append(now, from, term, prev, told, entries);
                 if term == self.hard_state.term && self.leader == Some(from) {
-                    self.lag.on_append(
-                        now,
-                        self.hard_state.commit,
-                        commit,
-                        self.config.timings.election_max,
-                    );
+                    let patience: Duration = self.config.timings.election_max;
+                    self.lag.on_append(now, self.hard_state.commit, commit, patience);
+                    self.slowest.on_append(now, self.held_by_all > held_before, patience);
                 }
             }
             RaftMessage::AppendAccepted { term, matched, commit, held_by_all, standing } => {

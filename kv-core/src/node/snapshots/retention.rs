@@ -2,8 +2,8 @@
 //!
 //! - For an *absent* replica every node keeps the slack, so that a short outage needs no snapshot. Busy shards get the
 //!   part of the node's slack that the others do not use.
-//! - For a *responsive* replica its leader keeps everything that it lacks, within a larger budget. So a follower that
-//!   receives faster than clients write catches up after at most one snapshot.
+//! - For a *responsive* replica the others keep everything that it lacks, within a larger budget. So a follower that
+//!   receives faster than clients write catches up after at most one snapshot, and an election costs it no other.
 
 use alloc::vec::Vec;
 
@@ -51,8 +51,9 @@ impl Retention {
     /// The shard that must give up its lagging replicas, if the budget is exceeded: the one that retains the most.
     pub(super) fn over_budget(&self, core: &Core) -> Option<ShardId> {
         let budget: usize = core.config.node_slack_bytes.saturating_mul(BUDGET_PER_SLACK);
-        let led = core.replicas.iter().filter(|(_, replica)| replica.is_leader());
-        let sizes: Vec<(usize, ShardId)> = led
+        let sizes: Vec<(usize, ShardId)> = core
+            .replicas
+            .iter()
             .map(|(shard, replica)| (replica.group.retained_bytes(replica.flushed), *shard))
             .collect();
         let total: usize = sizes.iter().map(|(bytes, _)| bytes).sum();

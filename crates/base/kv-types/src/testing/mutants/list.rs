@@ -566,6 +566,8 @@ declare_mutants! {
     SlowNodeForgiven = "slow-node-forgiven",
     /// A leader releases the entries that a follower needs right after its snapshot.
     CatchUpLogReleased = "catch-up-log-released",
+    /// A follower releases the entries that a slower one still needs, and then becomes the leader.
+    NextLeaderReleasesLog = "next-leader-releases-log",
     /// A leader waits for each snapshot chunk to be acknowledged before it sends the next.
     SnapshotNotPipelined = "snapshot-not-pipelined",
     /// A client that cannot reach a leader never uses a relay.
@@ -604,6 +606,8 @@ declare_mutants! {
     EtcdWorkCountedByPages = "etcd-work-counted-by-pages",
     /// The activation leaves an existing etcd key out of the history.
     EtcdOldKeySkipped = "etcd-old-key-skipped",
+    /// A late conversion brings back an etcd lease that has ended.
+    EtcdConversionRevivesLease = "etcd-conversion-revives-lease",
 
     // Transactions under contention.
     /// A wait that its coordinator has not confirmed closes a cycle on one node.
