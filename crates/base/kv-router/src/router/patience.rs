@@ -51,7 +51,10 @@ impl Router {
     fn waits_for_leader(&self, call: CallId) -> bool {
         let Some(job) = self.jobs.get(&call) else { return false };
         if job.stage != Stage::Parked {
-            return job.lacks_leader;
+            // A node holds such a request until there is a meta leader, instead of refusing it.
+            let lacks_timestamp: bool =
+                job.failure_count > 0 && matches!(job.call(), Some(Call::Timestamp));
+            return job.lacks_leader || lacks_timestamp;
         }
         let lacks = |id: &CallId| self.jobs.get(id).is_some_and(|job| job.lacks_leader);
         let handle =
