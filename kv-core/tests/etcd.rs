@@ -173,6 +173,24 @@ fn a_lease_takes_only_as_many_keys_as_its_revocation_can_delete() {
 }
 
 #[test]
+fn a_late_conversion_never_brings_back_a_lease() {
+    let mut shard = Shard::new(Retention::default());
+    let convert = |id: i64| Op::Convert { id, ttl_ms: 9_000 };
+    shard.run(Op::Link(1)).unwrap();
+    shard.run(Op::Unlink(1)).unwrap();
+    assert_eq!(shard.run(convert(1)), Err(Failure::NoLease(1)));
+
+    shard.run(Op::Link(2)).unwrap();
+    shard.txn(vec![put("a", 1, 2)]).unwrap();
+    shard.run(convert(2)).unwrap();
+    assert_eq!(shard.run(Op::Renew(2)).unwrap().ttl_ms, 9_000);
+    assert_eq!(shard.run(Op::Revoke(2)).unwrap().revision, 3, "the lease has kept its key");
+    assert_eq!(shard.run(Op::Link(2)), Err(Failure::LeaseExists));
+    assert_eq!(shard.run(convert(2)), Err(Failure::NoLease(2)));
+    assert_eq!(shard.run(Op::Renew(2)), Err(Failure::NoLease(2)));
+}
+
+#[test]
 fn history_is_compacted_only_if_it_is_both_large_and_old() {
     let mut shard = Shard::new(Retention { bytes_max: 100_000, ..Retention::default() });
     let write = |shard: &mut Shard, count: usize| {

@@ -175,6 +175,12 @@ def shared_leases(cluster: Cluster) -> None:
     gus.call("Put", key=b"s/b/1", lease=lease)
     with rejected(*DENIED):  # It may write one of the two keys.
         hal.call("LeaseRevoke", ID=lease)
+
+    # So it outlasts the user who granted it. A native lease has only that user's keys, and does not.
+    native = cluster.kv("lease grant 1d", certificate="fay.user").strip()
+    cluster.kv("user remove fay")
+    until("the native lease has ended", lambda: native not in cluster.kv("lease list"))
+    equal(len(root.values(b"s/")), 2)
     gus.call("LeaseRevoke", ID=lease)
     equal(root.values(b"s/"), {})
 

@@ -174,4 +174,15 @@ fn release_only_a_kill_at_any_step_of_the_etcd_migration_loses_nothing() {
         response.and_then(std::io::read_to_string).is_ok_and(|text| text.contains("\"ID\""))
     };
     kill_at_each_step(prepare, serves, |it| transcript::check("r4/data/from-0.4.txt", it));
+
+    // Now the first request also converts the leases.
+    let prepare_finalized = || {
+        let mut cluster = prepare();
+        start_all(&mut cluster);
+        cluster.kv("cluster upgrade").succeeds();
+        stop_all(&mut cluster);
+        cluster
+    };
+    let check = |it: &Cluster| transcript::check("r4/data/from-0.4-finalized.txt", it);
+    kill_at_each_step(prepare_finalized, serves, check);
 }

@@ -204,9 +204,9 @@ fn check_archive(archive: &str, node_count: usize, transcripts: &[&str]) {
         cluster.kv_env.insert("KV_TOKEN", token);
     }
     start_all(&mut cluster);
-    stop_all(&mut cluster);
-    start_all(&mut cluster);
     for path in transcripts {
+        stop_all(&mut cluster);
+        start_all(&mut cluster);
         transcript::check(path, &cluster);
     }
     stop_all(&mut cluster);
@@ -215,6 +215,15 @@ fn check_archive(archive: &str, node_count: usize, transcripts: &[&str]) {
 #[test]
 fn cluster_of_0_4_keeps_everything() {
     check_archive("r3/data/nodes.tar.gz", 3, &["r3/data/kv.txt", "r3/content.txt"]);
+}
+
+#[test]
+fn etcd_leases_of_0_4_behave_as_etcd_leases_before_their_conversion() {
+    check_archive(
+        "r3/data/nodes.tar.gz",
+        3,
+        &["r3/data/leases.txt", "r3/data/leases-converted.txt"],
+    );
 }
 
 #[test]
@@ -235,7 +244,7 @@ fn node_of_0_5_keeps_everything() {
 #[test]
 fn node_of_0_4_that_0_5_has_run_keeps_its_etcd_leases_and_strict_types() {
     for archive in ["r4/data/unfinalized.tar.gz", "r4/data/upgraded.tar.gz"] {
-        check_archive(archive, 1, &["r4/data/from-0.4.txt"]);
+        check_archive(archive, 1, &["r4/data/from-0.4.txt", "r4/data/from-0.4-finalized.txt"]);
     }
 }
 

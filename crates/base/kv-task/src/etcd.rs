@@ -140,6 +140,17 @@ impl Home {
             .ok())
     }
 
+    /// Returns whether release 0.4.0 has served the keyspace.
+    pub async fn follows_clock<S: Store>(
+        self,
+        store: &S,
+        system: KeyspaceId,
+    ) -> Result<bool, S::Error> {
+        let key = Key { keyspace: system, bytes: revision::compaction_key(self.keyspace) };
+        let marker: Option<Found> = answer::found(store.call(Call::Get { key }).await?);
+        Ok(marker.is_some_and(|marker| !is_counted(&marker)))
+    }
+
     /// Activates the keyspace if necessary. Counted revisions then continue from at least `first`, and from beyond
     /// those of all other keyspaces that the API has served: clients would miss events if revisions went backwards.
     pub async fn activate<S: Store>(

@@ -1,10 +1,13 @@
 //! Converts the leases that release 0.4.0 has stored.
 //!
-//! Such a lease is a [native lease](kv_watch::Leases) whose number is etcd's id. The shard knows it only as a *linked*
-//! lease, which has keys but no timer, or not at all if it has no keys. The conversion gives the shard a lease with the
-//! same id, owner and TTL. The native lease is left to expire, with any native keys that it has.
+//! Such a lease is a [native lease](kv_watch::Leases) whose number is etcd's id. The shard knows it as a *linked*
+//! lease, which has keys but no timer. The conversion gives it a timer there, with the same owner and TTL. The native
+//! lease is left to expire, with any native keys that it has.
 //!
-//! Every step can be repeated after a crash, and by several nodes at once.
+//! That needs [`Op::Convert`], and so a finalized upgrade. Until then the native lease keeps the time, and
+//! [`linked`](crate::linked) passes requests on to it.
+//!
+//! Every step can be repeated after a crash, and by several nodes at once, however late it arrives.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
@@ -18,10 +21,11 @@ use kv_types::access::UserId;
 use kv_types::etcd::{self, Attached, Failure, Op, Query};
 use kv_types::id::{KeyspaceId, Timestamp};
 use kv_types::lease::LeaseId;
+use kv_types::level::FormatLevel;
 use kv_types::op::{Key, Value, WriteOp};
 use kv_types::txn::{Age, TxnWrite};
 use kv_types::{planted, revision};
-use kv_watch::{LeaseInfo, Leases};
+use kv_watch::Leases;
 
 use crate::mutants::Mutant;
 use crate::status::{Result, Status};
@@ -31,61 +35,149 @@ const INTERVAL: Duration = Duration::from_secs(1);
 /// The number of leases that are converted at a time.
 const CONVERSIONS_MAX: usize = 64;
 
+/// How far the leases of a keyspace have come. A late write can set it back, and the next round corrects that.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Stage {
+    /// The shard knows all of them.
+    Linked,
+    /// None depends on its native lease any more.
+    Converted,
+}
+
+impl Stage {
+    fn key<S>(leases: &Leases<S>, home: Home) -> Key {
+        Key { keyspace: leases.system, bytes: revision::conversion_key(home.keyspace) }
+    }
+
+    fn value(self) -> Value {
+        Value::string(if self == Self::Linked { "linked" } else { "converted" })
+    }
+
+    async fn read<S: Store>(leases: &Leases<S>, home: Home) -> Result<Option<Self>> {
+        let found =
+            answer::found(leases.store.call(Call::Get { key: Self::key(leases, home) }).await?);
+        Ok(found.map(|it| {
+            if it.value == Self::Converted.value() { Self::Converted } else { Self::Linked }
+        }))
+    }
+
+    async fn write<S: Store>(self, leases: &Leases<S>, home: Home) -> Result {
+        let put = WriteOp::Put { key: Self::key(leases, home), value: self.value() };
+        leases.store.call(Call::Write(put)).await?;
+        Ok(())
+    }
+}
+
 /// Converts leases until the future is dropped. This also deletes the keys that name an unknown lease, which any native
-/// client can write. `keyspace` tells the id of the etcd keyspace, if there is one. The store needs all permissions.
+/// client can write. `keyspaces` lists the etcd keyspace, and the dropped ones that an undrop could bring back. The
+/// store needs all permissions.
+///
+/// After each round, `on_linked` gets the numbers of the native leases that still serve as etcd leases.
 pub async fn keep_converting_leases<S: Store + 'static>(
     leases: &Leases<S>,
-    keyspace: impl Fn() -> Option<KeyspaceId>,
+    keyspaces: impl Fn() -> Vec<KeyspaceId>,
+    on_linked: impl Fn(BTreeSet<i64>),
 ) -> Infallible {
     loop {
         leases.store.sleep(INTERVAL).await;
-        if let Some(keyspace) = keyspace() {
-            // The next round retries.
-            _ = convert_leases(leases, Home { keyspace, shard_count: leases.shard_count }).await;
+        let (mut linked, mut is_in_doubt): (BTreeSet<i64>, bool) = (BTreeSet::new(), false);
+        for keyspace in keyspaces() {
+            let home = Home { keyspace, shard_count: leases.shard_count };
+            match convert_leases(leases, home).await {
+                Ok(ids) => linked.extend(ids),
+                // The next round retries.
+                Err(_) => is_in_doubt |= may_have_native_leases(leases, home).await.unwrap_or(true),
+            }
+        }
+        if !is_in_doubt {
+            on_linked(linked);
         }
     }
 }
 
-/// Converts all leases that need it, if the keyspace is ready.
-pub(crate) async fn convert_leases<S: Store + 'static>(leases: &Leases<S>, home: Home) -> Result {
-    let Some(status) = home.status(&leases.store).await?.filter(|status| status.is_ready) else {
-        return Ok(());
+/// Converts all leases that need it. Returns those that must stay linked until the upgrade is finalized.
+pub(crate) async fn convert_leases<S: Store + 'static>(
+    leases: &Leases<S>,
+    home: Home,
+) -> Result<BTreeSet<i64>> {
+    let store: &S = &leases.store;
+    let status: etcd::Status = match home.status(store).await? {
+        Some(status) => status,
+        // Its leases must not depend on whether an etcd client has come since the upgrade.
+        None if home.follows_clock(store, leases.system).await? => {
+            home.activate(store, leases.system, 0).await?
+        }
+        None => return Ok(BTreeSet::new()),
     };
-    if status.linked_count > 0 {
-        convert_linked(leases, home).await?;
+    if status.is_counted && status.linked_count == 0 {
+        return Ok(BTreeSet::new());
+    } else if !status.is_ready {
+        return Err(Status::INDEXING);
     }
-    if !status.is_counted {
-        convert_unused_once(leases, home).await?;
+    // Only a keyspace of 0.4.0 has leases that no key names.
+    let stage: Option<Stage> =
+        if status.is_counted { Some(Stage::Converted) } else { Stage::read(leases, home).await? };
+    if stage.is_none() {
+        // Only the first pass counts, because later native leases are not etcd's.
+        let native: Vec<LeaseId> = leases.list().await?.into_iter().map(|lease| lease.id).collect();
+        for_each(&native, |lease| link_if_unused(leases, home, lease)).await?;
+        Stage::Linked.write(leases, home).await?;
     }
-    Ok(())
+    let waiting: BTreeSet<i64> =
+        match home.status(store).await?.ok_or(Status::INDEXING)?.linked_count {
+            0 => BTreeSet::new(),
+            _ => convert_linked(leases, home).await?,
+        };
+    if waiting.is_empty() && stage != Some(Stage::Converted) {
+        Stage::Converted.write(leases, home).await?;
+    }
+    Ok(waiting)
 }
 
-async fn convert_linked<S: Store + 'static>(leases: &Leases<S>, home: Home) -> Result {
+/// Reads only `kv.system`, and so works for a dropped keyspace too.
+async fn may_have_native_leases<S: Store + 'static>(
+    leases: &Leases<S>,
+    home: Home,
+) -> Result<bool> {
+    Ok(home.follows_clock(&leases.store, leases.system).await?
+        && Stage::read(leases, home).await? != Some(Stage::Converted))
+}
+
+async fn convert_linked<S: Store + 'static>(
+    leases: &Leases<S>,
+    home: Home,
+) -> Result<BTreeSet<i64>> {
     // In this order, because a native lease exists before any key names it.
     let all: Vec<(i64, bool)> = home.list(&leases.store, Timestamp::MAX, Query::Leases).await?;
     let native = leases.list().await?.into_iter().map(|it| (it.id.number.cast_signed(), it.id));
     let native: BTreeMap<i64, LeaseId> = native.collect();
     let linked: Vec<i64> =
         all.into_iter().filter(|(_, is_linked)| *is_linked).map(|it| it.0).collect();
-    for_each(&linked, |id| convert_or_end(leases, home, id, native.get(&id).copied())).await
+    let level: FormatLevel = answer::levels(leases.store.call(Call::Levels).await?).level;
+    let (waiting, due): (Vec<i64>, Vec<i64>) = linked
+        .into_iter()
+        .partition(|id| native.contains_key(id) && level < FormatLevel::LEASE_CONVERSION);
+    let native: &BTreeMap<i64, LeaseId> = &native;
+    for_each(&due, |id| async move {
+        match native.get(&id) {
+            Some(native) => convert(leases, home, *native).await,
+            None if planted!(Mutant::EtcdLinkOutlivesLease) => Ok(()),
+            None => unlink(&leases.store, home, id).await,
+        }
+    })
+    .await?;
+    Ok(waiting.into_iter().collect())
 }
 
-async fn convert_or_end<S: Store + 'static>(
-    leases: &Leases<S>,
-    home: Home,
-    id: i64,
-    native: Option<LeaseId>,
-) -> Result {
-    let store: &S = &leases.store;
-    let Some(native) = native else {
-        planted!(Mutant::EtcdLinkOutlivesLease, return Ok(()));
-        // The shard ignores this if another node has converted the lease meanwhile.
-        home.write(store, UserId::ANONYMOUS, Op::Unlink(id)).await?.map_err(Status::of_failure)?;
-        return Ok(());
-    };
-    // Otherwise it could expire between the next steps, and come back without its keys.
-    leases.renew(native).await?;
-    let LeaseInfo { lifetime, keys, .. } = leases.inspect(native).await?;
+/// Ends a linked lease. The shard ignores this if the lease was converted meanwhile.
+pub(crate) async fn unlink<S: Store>(store: &S, home: Home, id: i64) -> Result {
+    home.write(store, UserId::ANONYMOUS, Op::Unlink(id)).await?.map_err(Status::of_failure)?;
+    Ok(())
+}
+
+async fn convert<S: Store + 'static>(leases: &Leases<S>, home: Home, native: LeaseId) -> Result {
+    let (store, id): (&S, i64) = (&leases.store, native.number.cast_signed());
+    let keys: Vec<Key> = leases.inspect(native).await?.keys;
 
     // The native lease must not delete these keys later, while their new lease is being renewed.
     let attached: Vec<Attached> =
@@ -105,36 +197,27 @@ async fn convert_or_end<S: Store + 'static>(
             .await?;
     }
 
-    let grant = Op::Grant { id, ttl_ms: lifetime.as_millis() as u64, replaces: true };
-    home.write(store, native.user, grant).await?.map_err(Status::of_failure)?;
-    Ok(())
-}
-
-/// Converts the leases without keys. A second pass would bring back those that clients have revoked since the first.
-async fn convert_unused_once<S: Store + 'static>(leases: &Leases<S>, home: Home) -> Result {
-    let marker = Key { keyspace: leases.system, bytes: revision::conversion_key(home.keyspace) };
-    if answer::found(leases.store.call(Call::Get { key: marker.clone() }).await?).is_some() {
-        return Ok(());
+    // This fails if the native lease has ended before those rows were gone, and so has taken its keys with it.
+    let ttl_ms: u64 = leases.renew(native).await?.as_millis() as u64;
+    match home.write(store, native.user, Op::Convert { id, ttl_ms }).await? {
+        // If it is still linked, a native client has named it after it was converted and had ended.
+        Err(Failure::NoLease(_)) => unlink(store, home, id).await,
+        result => result.map(drop).map_err(Status::of_failure),
     }
-    let native: Vec<LeaseId> = leases.list().await?.into_iter().map(|lease| lease.id).collect();
-    for_each(&native, |lease| convert_if_unused(leases, home, lease)).await?;
-    leases.store.call(Call::Write(WriteOp::Put { key: marker, value: Value::string("") })).await?;
-    Ok(())
 }
 
-async fn convert_if_unused<S: Store + 'static>(
+/// Links a native lease unless it has native keys.
+async fn link_if_unused<S: Store + 'static>(
     leases: &Leases<S>,
     home: Home,
     native: LeaseId,
 ) -> Result {
-    let LeaseInfo { lifetime, keys, .. } = leases.inspect(native).await?;
+    let keys: Vec<Key> = leases.inspect(native).await?.keys;
     if keys.iter().any(|key| key.keyspace != home.keyspace || !etcd::is_key(&key.bytes)) {
         return Ok(());
     }
-    let (id, ttl_ms): (i64, u64) = (native.number.cast_signed(), lifetime.as_millis() as u64);
-    match home.write(&leases.store, native.user, Op::Grant { id, ttl_ms, replaces: false }).await? {
-        // A native lease may have the number 0, which is not an etcd id.
-        Ok(_) | Err(Failure::LeaseExists | Failure::Invalid) => Ok(()),
+    match home.write(&leases.store, native.user, Op::Link(native.number.cast_signed())).await? {
+        Ok(_) | Err(Failure::LeaseExists) => Ok(()),
         Err(failure) => Err(Status::of_failure(failure)),
     }
 }

@@ -6,9 +6,7 @@ use kv_types::access::Right;
 use kv_types::etcd::{Applied, Attached, Failure, Op, Query, TTL_MAX};
 use kv_types::id::Timestamp;
 use kv_types::planted;
-use kv_watch::Leases;
 
-use crate::conversion::convert_leases;
 use crate::messages::{
     HeaderResponse, Lease, LeaseGrantRequest, LeaseLeasesResponse, LeaseResponse,
     LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,
@@ -27,14 +25,10 @@ fn seconds(ms: u64) -> i64 {
 
 impl<S: Store + 'static> Session<S> {
     /// Runs an operation on a lease. Returns none if there is no such lease.
-    async fn on_lease(&self, op: Op) -> Result<Option<Applied>> {
-        let mut result = self.submit(op.clone()).await?;
+    pub(crate) async fn on_lease(&self, id: i64, op: fn(i64) -> Op) -> Result<Option<Applied>> {
+        let mut result = self.submit(op(id)).await?;
         if result == Err(Failure::Linked) {
-            let (home, system) = (self.etcd.home, self.etcd.system);
-            let leases =
-                Leases { store: self.etcd.store.clone(), system, shard_count: home.shard_count };
-            Box::pin(convert_leases(&leases, home)).await?;
-            result = self.submit(op).await?;
+            result = Box::pin(self.on_linked_lease(id, op(id))).await?;
         }
         match result {
             Err(Failure::NoLease(_) | Failure::Linked) => Ok(None),
@@ -65,19 +59,24 @@ impl<S: Store + 'static> Session<S> {
     /// Creates or replaces a lease that another etcd server has granted.
     pub async fn import_lease(&self, id: i64, ttl: i64) -> Result {
         let ttl_ms: u64 = ttl.clamp(TTL_MIN, TTL_MAX).cast_unsigned() * 1_000;
-        self.on_lease(Op::Grant { id, ttl_ms, replaces: true }).await.map(drop)
+        // Its native lease would delete its keys later. They go now instead, and the import copies them again.
+        if self.submit(Op::TimeToLive(id)).await? == Err(Failure::Linked) {
+            self.on_lease(id, Op::Revoke).await?;
+        }
+        self.submit(Op::Grant { id, ttl_ms, replaces: true }).await?.map_err(Status::of_failure)?;
+        Ok(())
     }
 
     /// `Lease.LeaseRevoke`.
     pub async fn lease_revoke(&self, Lease { id }: Lease) -> Result<HeaderResponse> {
         let Applied { revision, .. } =
-            self.on_lease(Op::Revoke(id)).await?.ok_or(Status::LEASE_NOT_FOUND)?;
+            self.on_lease(id, Op::Revoke).await?.ok_or(Status::LEASE_NOT_FOUND)?;
         Ok(HeaderResponse { header: self.etcd.header(revision) })
     }
 
     /// One message of `Lease.LeaseKeepAlive`. An unknown lease has a TTL of 0.
     pub async fn lease_keep_alive(&self, Lease { id }: Lease) -> Result<LeaseResponse> {
-        let (revision, ttl): (i64, i64) = match self.on_lease(Op::Renew(id)).await? {
+        let (revision, ttl): (i64, i64) = match self.on_lease(id, Op::Renew).await? {
             Some(applied) => (applied.revision, seconds(applied.ttl_ms)),
             None => (self.etcd.current().await?, 0),
         };
@@ -91,7 +90,7 @@ impl<S: Store + 'static> Session<S> {
     ) -> Result<LeaseTimeToLiveResponse> {
         let id: i64 = request.id;
         let (revision, times): (i64, Option<[u64; 2]>) =
-            match self.on_lease(Op::TimeToLive(id)).await? {
+            match self.on_lease(id, Op::TimeToLive).await? {
                 Some(it) => (it.revision, Some([it.left_ms, it.ttl_ms])),
                 None => (self.etcd.current().await?, None),
             };

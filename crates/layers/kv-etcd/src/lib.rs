@@ -9,7 +9,7 @@
 //! - [`txn`]: the interpreter for all reads and writes, with [`validate`], [`plan`], [`range`] and [`span`].
 //! - [`watch`]: watch streams. [`hub`]: the reader that they share, with [`subscribers`], [`backlog`] and [`events`].
 //! - [`lease`], [`election`] and [`compaction`]. [`replica`]: reads without a quorum.
-//! - [`conversion`]: the one-time migration of the leases that release 0.4.0 has stored.
+//! - [`conversion`]: the one-time migration of the leases that release 0.4.0 has stored. [`linked`]: until then.
 //!
 //! # Invariants
 //!
@@ -25,6 +25,7 @@ pub mod grpc;
 mod hub;
 pub mod json;
 mod lease;
+mod linked;
 pub mod members;
 mod memory;
 pub mod messages;

@@ -1,5 +1,6 @@
 //! The state that all requests of a port share, and that of one request.
 
+use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -46,6 +47,8 @@ pub struct Etcd<S> {
     pub(crate) system: KeyspaceId,
     /// The revision from which on the shard has the history.
     pub(crate) history_from: i64,
+    /// The leases that were still [linked](Op::Link) when it was opened.
+    pub(crate) linked: BTreeSet<i64>,
     pub(crate) memory: Memory,
     pub(crate) limits: Limits,
     pub(crate) counts: Mutex<Counts>,
@@ -86,7 +89,7 @@ impl<S: Store + 'static> Etcd<S> {
         // Like etcd's, lease ids consist of the member, the time at which it has started, and a counter.
         etcd.last_lease_id = AtomicU64::new(member_id << 53 | started.cast_unsigned());
         etcd.history_from = activate(&etcd.store, etcd.home, system).await?;
-        convert_leases(&leases, etcd.home).await?;
+        etcd.linked = convert_leases(&leases, etcd.home).await?;
         Ok(Arc::new(etcd))
     }
 
@@ -104,6 +107,7 @@ impl<S: Store + 'static> Etcd<S> {
             home: Home { keyspace, shard_count },
             system,
             history_from: 0,
+            linked: BTreeSet::new(),
             memory,
             limits,
             counts: Mutex::default(),

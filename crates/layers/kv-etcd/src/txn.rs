@@ -115,6 +115,14 @@ impl<S: Store + 'static> Session<S> {
     }
 
     async fn run_steps(&self, steps: Vec<etcd::Step>) -> Result<Applied> {
+        // The shard does not know that a native lease has ended until somebody looks.
+        for step in &steps {
+            if let etcd::Step::Put(etcd::Put { lease: Some(id), .. }) = step
+                && self.etcd.linked.contains(id)
+            {
+                Box::pin(self.on_lease(*id, etcd::Op::TimeToLive)).await?;
+            }
+        }
         let op = etcd::Op::Txn { steps, previous_bytes_max: self.etcd.memory.total as u64 / 2 };
         self.submit(op).await?.map_err(Status::of_failure)
     }

@@ -98,7 +98,7 @@ pub(crate) fn ended(id: LeaseId) -> ValueError {
     ))
 }
 
-pub(crate) fn full() -> ValueError {
+fn full() -> ValueError {
     ErrorKind::TooMany.because(format!(
         "a lease can hold at most {LEASE_KEYS_MAX} keys and locks; create another lease"
     ))

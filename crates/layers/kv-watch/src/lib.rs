@@ -4,7 +4,7 @@
 //!
 //! - [`watch`]: the merge of the shards' changes. [`cursor`]: its place as text.
 //! - [`lease`]: leases and their keys. [`reaper`]: their end. [`lock`]: locks, elections and guards.
-//! - [`shared_lease`]: many writers on one lease. [`recent`]: the changes that the watchers of a port share.
+//! - [`recent`]: the changes that the watchers of a port share.
 //! - [`dropped`]: leased keys in dropped keyspaces. [`listing`]: lists of leases and locks.
 
 mod cursor;
@@ -16,7 +16,6 @@ mod lock;
 pub mod mutants;
 mod reaper;
 mod recent;
-mod shared_lease;
 mod watch;
 
 use std::time::Duration;

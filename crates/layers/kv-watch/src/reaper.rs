@@ -112,14 +112,19 @@ impl Schedule {
     }
 
     /// Makes the long leases of removed users due. This visits each remaining user once, not each lease.
-    fn mark_orphans(&mut self, now: Instant, is_removed: &impl Fn(UserId) -> bool) {
+    fn mark_orphans(
+        &mut self,
+        now: Instant,
+        is_removed: &impl Fn(UserId) -> bool,
+        is_shared: &impl Fn(LeaseId) -> bool,
+    ) {
         let first = |user: UserId| LeaseId { user, number: 0 };
         let user_from = |user: u32| Some(self.timers.range(first(UserId(user))..).next()?.0.user);
         let users = std::iter::successors(user_from(0), |user| user_from(user.0.checked_add(1)?));
         let orphans: Vec<(LeaseId, Timer)> = users
             .filter(|user| is_removed(*user))
             .flat_map(|user| self.timers.range(first(user)..=LeaseId { user, number: u64::MAX }))
-            .filter(|(_, timer)| timer.due > now + ORPHAN_GRACE)
+            .filter(|(id, timer)| timer.due > now + ORPHAN_GRACE && !is_shared(**id))
             .map(|(id, timer)| (*id, *timer))
             .collect();
         for (id, timer) in orphans {
@@ -170,20 +175,22 @@ async fn next_finished<F: Future>(running: &mut Vec<Pin<Box<F>>>) -> F::Output {
 impl<S: Store + 'static> Leases<S> {
     /// Expires leases until the future is dropped. The store needs all permissions.
     pub async fn reap(&self) -> Infallible {
-        self.reap_with(|_| false, |_| false).await
+        self.reap_with(|_| false, |_| false, |_| false).await
     }
 
     /// Like [`Leases::reap`], and also revokes the long leases of removed users, who cannot release their locks.
+    /// `is_shared` exempts those on which other users may have keys.
     /// `is_purged` tells which keyspaces can no longer be undropped, which only a node knows.
     pub async fn reap_with(
         &self,
         is_removed: impl Fn(UserId) -> bool,
+        is_shared: impl Fn(LeaseId) -> bool,
         is_purged: impl Fn(KeyspaceId) -> bool,
     ) -> Infallible {
         let schedule = Mutex::<Schedule>::default();
         let watching = async {
             loop {
-                let Err(_) = self.watch_leases(&schedule, &is_removed).await;
+                let Err(_) = self.watch_leases(&schedule, &is_removed, &is_shared).await;
                 self.store.sleep(TICK).await;
             }
         };
@@ -203,6 +210,7 @@ impl<S: Store + 'static> Leases<S> {
         &self,
         schedule: &Mutex<Schedule>,
         is_removed: &impl Fn(UserId) -> bool,
+        is_shared: &impl Fn(LeaseId) -> bool,
     ) -> Result<Infallible, S::Error> {
         let began: Timestamp = catalog::timestamp(&self.store).await?;
         let time: ClusterTime = catalog::time(&self.store).await?;
@@ -230,7 +238,7 @@ impl<S: Store + 'static> Leases<S> {
                         schedule.observe(commit.version, change, now, None);
                     }
                 }
-                Event::Progress(_) => schedule.mark_orphans(now, is_removed),
+                Event::Progress(_) => schedule.mark_orphans(now, is_removed, is_shared),
             }
         }
     }

@@ -106,7 +106,10 @@ impl Core {
             WriteOp::Etcd { key, .. } if key.bytes != kv_types::etcd::TAG => {
                 Err(Refusal::InvalidStep { reason: "an etcd request must name the key {e}".into() })
             }
-            WriteOp::Etcd { .. } => check_size("request", op.value_size(), VALUE_BYTES_MAX),
+            WriteOp::Etcd { write, .. } => {
+                self.check_level(shard, write.op.level())?;
+                check_size("request", op.value_size(), VALUE_BYTES_MAX)
+            }
             WriteOp::Update { op, .. } => Ok(op.check()?),
         }
     }

@@ -24,6 +24,10 @@ impl FormatLevel {
     pub const OLDEST: Self = Self(4);
     /// The highest level that this program knows.
     pub const NEWEST: Self = Self(5);
+    /// The level of [`Op::Convert`](crate::etcd::Op::Convert).
+    pub const LEASE_CONVERSION: Self = Self(5);
+    /// The level from which every new SQL table has the lenient numeric types.
+    pub const LENIENT_HASH_TABLES: Self = Self(5);
 }
 
 impl fmt::Display for FormatLevel {

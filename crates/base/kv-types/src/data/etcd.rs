@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::access::UserId;
 use crate::id::{KeyspaceId, Timestamp};
+use crate::level::FormatLevel;
 use crate::op::{Key, KeyRange};
 use crate::revision::Header;
 
@@ -172,9 +173,33 @@ pub enum Op {
     Link(i64),
     /// Revokes such a lease.
     Unlink(i64),
+    /// Lets a linked lease expire here, with the actor as its owner. This succeeds at most once for an id, which cannot
+    /// be linked again, so a late request never brings back a lease that has ended.
+    Convert {
+        /// Its id.
+        id: i64,
+        /// Its TTL.
+        ttl_ms: u64,
+    },
 }
 
 impl Op {
+    /// The least level of a shard that can apply it.
+    pub fn level(&self) -> FormatLevel {
+        match self {
+            Self::Convert { .. } => FormatLevel::LEASE_CONVERSION,
+            Self::Activate { .. }
+            | Self::Txn { .. }
+            | Self::Compact(_)
+            | Self::Grant { .. }
+            | Self::Renew(_)
+            | Self::TimeToLive(_)
+            | Self::Revoke(_)
+            | Self::Link(_)
+            | Self::Unlink(_) => FormatLevel::OLDEST,
+        }
+    }
+
     /// Returns whether it must wait for transactions that have locked keys.
     pub fn needs_keys(&self) -> bool {
         matches!(self, Self::Activate { .. } | Self::Txn { .. } | Self::Revoke(_) | Self::Unlink(_))
@@ -328,7 +353,7 @@ pub enum Failure {
     LeaseExists,
     /// The lease would have too many keys.
     LeaseFull,
-    /// The lease is [linked](Op::Link), and must be converted first.
+    /// The lease is [linked](Op::Link), so its native lease has the timer.
     Linked,
 }
 

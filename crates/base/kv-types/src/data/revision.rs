@@ -42,7 +42,7 @@ pub fn compaction_key(keyspace: KeyspaceId) -> Bytes {
     format!("{STATE_PREFIX}compacted/{}", keyspace.0).into()
 }
 
-/// The key in `kv.system` that records that the leases of release 0.4.0 in a keyspace are converted.
+/// The key in `kv.system` that records how far the leases of release 0.4.0 in a keyspace are converted.
 pub fn conversion_key(keyspace: KeyspaceId) -> Bytes {
     format!("{STATE_PREFIX}leases-converted/{}", keyspace.0).into()
 }

@@ -242,6 +242,7 @@ impl Command {
     pub fn level(&self) -> FormatLevel {
         match self {
             Self::Level(level) => *level,
+            Self::Update { op: WriteOp::Etcd { write, .. }, .. } => write.op.level(),
             Self::Noop
             | Self::Write { .. }
             | Self::Meta(_)

@@ -102,7 +102,8 @@ async fn run(kind: Etcd, store: Store, scenario: Scenario, share: Share, rng: Rn
         if !is_reaper {
             return std::future::pending().await;
         }
-        match race(leases.reap(), kv_etcd::keep_converting_leases(&leases, || Some(keyspace))).await {}
+        let converting = kv_etcd::keep_converting_leases(&leases, || vec![keyspace], drop);
+        match race(leases.reap(), converting).await {}
     };
     while store.until_crash(race(client.work(kind), reaper())).await.is_none() {}
     if is_reaper {

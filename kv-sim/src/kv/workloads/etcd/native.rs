@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kv_etcd::messages::{Lease, RangeRequest};
-use kv_etcd::{Result, Status};
+use kv_etcd::{Etcd, Memory, Result, Status};
 use kv_router::Call;
-use kv_task::{Attempts, Store as _, answer, catalog, transact};
+use kv_task::{Attempts, Store as _, answer, catalog, join_all, transact};
 use kv_types::id::KeyspaceId;
 use kv_types::keyspace::KeyspaceChange;
 use kv_types::op::{Expect, Key, Value, WriteOp};
@@ -129,6 +129,9 @@ impl Client {
         // Waits until the shard has the key, as the activation does for the real ones.
         store.call(Call::Get { key }).await?;
         self.lease = id;
+        if self.rng.chance(500_000) {
+            return self.revoke_during_conversion(id, &name).await;
+        }
         for _ in 0..8 {
             let sent_at: Duration = tasks::true_time(store);
             let response = self.session().lease_keep_alive(Lease { id }).await?;
@@ -144,6 +147,30 @@ impl Client {
             renewed_at = sent_at;
             store.sleep(TTL / 4).await;
         }
+        Ok(())
+    }
+
+    /// Revokes a lease while ports open, each of which converts all leases. It must stay revoked.
+    async fn revoke_during_conversion(&mut self, id: i64, name: &str) -> Result {
+        let delays: [Duration; 3] = [30, 60, 100].map(|ms_max| self.duration(ms_max));
+        let opens_first: bool = self.rng.chance(500_000);
+        let store: &Store = &self.oracle.store;
+        let session = self.session();
+        let step = async |number: usize| {
+            store.sleep(delays[number]).await;
+            if number > 0 || opens_first {
+                _ = Etcd::open(store.clone(), self.share.client, Memory::new(0)).await;
+            }
+            // The other ports are now in the middle of their conversions.
+            if number == 0 { Some(session.lease_revoke(Lease { id }).await) } else { None }
+        };
+        let results = join_all((0..delays.len()).map(&step).collect()).await;
+        let revoked = results.into_iter().flatten().next().expect("one step revokes")?;
+        let state = self.oracle.state(name, super::revision_of(revoked.header.as_ref())).await?;
+        let ttl: i64 = self.session().lease_keep_alive(Lease { id }).await?.ttl;
+        self.oracle.require(ttl == 0 && state.is_empty(), || {
+            format!("lease {id:x} or its key exists, although it was revoked")
+        });
         Ok(())
     }
 }

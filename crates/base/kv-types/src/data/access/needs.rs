@@ -422,7 +422,8 @@ impl Judge<'_> {
             etcd::Op::Activate { .. }
             | etcd::Op::Grant { replaces: true, .. }
             | etcd::Op::Link(_)
-            | etcd::Op::Unlink(_) => self.key(Right::Admin, tag),
+            | etcd::Op::Unlink(_)
+            | etcd::Op::Convert { .. } => self.key(Right::Admin, tag),
         }
     }
 

@@ -51,6 +51,14 @@ impl<V: ReadView> Rows<'_, V> {
         self.get(self.lease_row(id))
     }
 
+    pub(super) fn is_converted(&self, id: i64) -> Result<bool, V::Error> {
+        Ok(self.get::<()>(self.row(Table::Converted, &id.to_be_bytes()))?.is_some())
+    }
+
+    pub(super) fn set_converted(&mut self, id: i64) {
+        self.put(self.row(Table::Converted, &id.to_be_bytes()), &());
+    }
+
     /// Creates, changes or removes a lease.
     pub(super) fn replace_lease(&mut self, id: i64, old: Option<Lease>, new: Option<Lease>) {
         match old.map(|lease| lease.timer) {

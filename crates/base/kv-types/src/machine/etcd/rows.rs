@@ -7,6 +7,7 @@
 //! | events | revision, number | [`Change`] | watches, compaction |
 //! | leases | id | [`Lease`](super::leases::Lease) | |
 //! | deadlines | lease clock, id | nothing | expiry |
+//! | converted | id | nothing | [`Op::Convert`](etcd::Op::Convert), from format version 5 |
 //!
 //! Only their newest MVCC versions are read, so a snapshot carries all of the history. A row in
 //! [`KeyspaceId::ETCD_ATTACHED`] consists of the keyspace, a lease id and a key. It has the versions and the retention
@@ -42,6 +43,7 @@ pub(super) enum Table {
     Events = 2,
     Leases = 3,
     Deadlines = 4,
+    Converted = 5,
 }
 
 /// The row of an event. It has no value, so that a watch passes unrelated events quickly.

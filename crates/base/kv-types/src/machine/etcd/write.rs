@@ -8,6 +8,7 @@ use super::leases::{Lease, Timer};
 use super::rows::Rows;
 use super::txn::{Plan, Planner, Stop, require};
 use super::{Phase, State};
+use crate::access::UserId;
 use crate::etcd::{self, Actor, Applied, Entry, Failure, Op, Retention, TTL_MAX, Write};
 use crate::id::{KeyspaceId, Timestamp};
 use crate::machine::view::ReadView;
@@ -15,6 +16,8 @@ use crate::machine::writer::Writer;
 use crate::op::{Key, Value};
 use crate::values::{Output, ValueError};
 use crate::{codec, revision};
+
+const TTL_MS_MAX: u64 = TTL_MAX.cast_unsigned() * 1_000;
 
 impl<V: ReadView> Writer<'_, V> {
     pub(in crate::machine) fn run_etcd(
@@ -121,12 +124,9 @@ impl<V: ReadView> Writer<'_, V> {
                 rows.state.compact(revision, at);
             }
             Op::Grant { id, ttl_ms, replaces } => {
-                require(id != 0 && ttl_ms <= TTL_MAX.cast_unsigned() * 1_000, Failure::Invalid)?;
-                let old: Option<Lease> = rows.lease(id)?;
-                require(old.is_none() || replaces, Failure::LeaseExists)?;
-                let timer = Some(Timer::start(ttl_ms, clock_ms));
-                let new = Lease { owner: Some(actor.user), timer, ..old.unwrap_or_default() };
-                rows.replace_lease(id, old, Some(new));
+                require(id != 0 && ttl_ms <= TTL_MS_MAX, Failure::Invalid)?;
+                require(replaces || rows.lease(id)?.is_none(), Failure::LeaseExists)?;
+                rows.start_lease(id, actor.user, Timer::start(ttl_ms, clock_ms))?;
             }
             Op::Renew(id) => {
                 let (old, Timer { ttl_ms, .. }) = rows.timed_lease(id, actor)?;
@@ -149,6 +149,7 @@ impl<V: ReadView> Writer<'_, V> {
                     id != 0 && old.is_none_or(|old| old.timer.is_none()),
                     Failure::LeaseExists,
                 )?;
+                require(!rows.is_converted(id)?, Failure::LeaseExists)?;
                 let new = Lease { owner: Some(actor.user), ..old.unwrap_or_default() };
                 rows.replace_lease(id, old, Some(new));
             }
@@ -156,6 +157,15 @@ impl<V: ReadView> Writer<'_, V> {
                 if let Some(lease) = rows.lease(id)?.filter(|lease| lease.timer.is_none()) {
                     plan.writes = deletes(rows.revoke(id, lease)?);
                 }
+            }
+            Op::Convert { id, ttl_ms } => {
+                require(ttl_ms <= TTL_MS_MAX, Failure::Invalid)?;
+                let is_linked: bool = rows.lease(id)?.is_some_and(|lease| lease.timer.is_none());
+                let mut is_allowed: bool = is_linked && !rows.is_converted(id)?;
+                planted!(EtcdConversionRevivesLease, is_allowed = true);
+                require(is_allowed, Failure::NoLease(id))?;
+                rows.set_converted(id);
+                rows.start_lease(id, actor.user, Timer::start(ttl_ms, clock_ms))?;
             }
         }
         Ok(())
@@ -227,6 +237,14 @@ impl State {
 }
 
 impl<V: ReadView> Rows<'_, V> {
+    /// Gives a lease an owner and a timer. An existing one keeps its keys.
+    fn start_lease(&mut self, id: i64, owner: UserId, timer: Timer) -> Result<(), V::Error> {
+        let old: Option<Lease> = self.lease(id)?;
+        let new = Lease { owner: Some(owner), timer: Some(timer), ..old.unwrap_or_default() };
+        self.replace_lease(id, old, Some(new));
+        Ok(())
+    }
+
     /// A lease that expires here, if the actor may use it.
     fn timed_lease(&mut self, id: i64, actor: &Actor) -> Result<(Lease, Timer), Stop<V::Error>> {
         let lease: Lease = self.lease(id)?.ok_or(Stop::Failed(Failure::NoLease(id)))?;
