@@ -24,7 +24,7 @@ use crate::syntax::{Access, Command, Definition};
 use crate::table::Table;
 
 /// The time for which a statement outside of a transaction runs again if it is aborted.
-const RETRY_TIME_MAX: Duration = Duration::from_secs(10);
+pub(crate) const RETRY_TIME_MAX: Duration = Duration::from_secs(10);
 
 /// The rows that `DROP TABLE ... WITH DATA` deletes in one transaction.
 const DELETED_ROWS: usize = 2_000;

@@ -1,8 +1,7 @@
 //! Tables: names and types for the values below a prefix, and the form in which they are stored.
 //!
-//! A stored definition shows which [numeric types](ColumnType) its table has. Those of a *strict* table, which only
-//! releases before 0.6.0 have created, end with `ON JSON PREFIX '..'` or `ON HASH PREFIX '..'`, and have no constraint
-//! or `BOOLEAN`.
+//! A stored definition shows which [numeric types](ColumnType) its table has. That of a *strict* table ends with
+//! `ON JSON PREFIX '..'` or `ON HASH PREFIX '..'`, and has no constraint or `BOOLEAN`.
 
 use kv_types::index::{Column, ColumnType, Shape, Source, WORD_BYTES_MAX, json};
 use kv_types::program::{Expr, Function, Input, Step};
@@ -17,7 +16,7 @@ pub(crate) const KEYS: &str = "keys";
 pub(crate) const KEY: &str = "key";
 /// The most columns of a table, beside its key.
 const COLUMNS_MAX: usize = 256;
-/// Ends the definition of a table of hashes, so that it is not read as a strict one.
+/// Ends a stored definition that would otherwise be read as strict.
 const V2_COMMENT: &str = " /* v2 */";
 
 /// A SQL table: a view of the keys under a prefix.
@@ -114,21 +113,31 @@ impl Table {
 
     /// Parses a stored [definition](Self::definition).
     pub(crate) fn parse_stored(text: &str) -> Result<Self, Mistake> {
-        let mut table: Self = Self::parse(text)?;
-        let is_plain =
-            |column: &TableColumn| !column.is_required && column.kind != ColumnType::Boolean;
+        let table: Self = Self::parse(text)?;
         let strict_end: String =
             format!(" ON {} PREFIX {}", table.source_name(), quote(&table.prefix, "'"));
-        table.is_strict = text.ends_with(&strict_end) && table.columns[1..].iter().all(is_plain);
-        if table.is_strict {
-            for TableColumn { kind, input, .. } in &mut table.columns {
-                *kind = kind.strict();
-                if let Input::Column(stored) = input {
-                    stored.kind = *kind;
-                }
+        let is_strict: bool = text.ends_with(&strict_end) && table.has_only_plain_columns();
+        Ok(if is_strict { table.into_strict() } else { table })
+    }
+
+    fn has_only_plain_columns(&self) -> bool {
+        self.columns[1..].iter().all(|it| !it.is_required && it.kind != ColumnType::Boolean)
+    }
+
+    /// Returns whether release 0.5.0 would read it as strict, although it is not.
+    pub(crate) fn looks_strict(&self) -> bool {
+        !self.is_strict && !self.is_json() && self.has_only_plain_columns()
+    }
+
+    pub(crate) fn into_strict(mut self) -> Self {
+        self.is_strict = true;
+        for TableColumn { kind, input, .. } in &mut self.columns {
+            *kind = kind.strict();
+            if let Input::Column(stored) = input {
+                stored.kind = *kind;
             }
         }
-        Ok(table)
+        self
     }
 
     /// Appends a column, which gets the rules of the table.
@@ -313,12 +322,12 @@ impl Table {
     /// The statement that is stored. All names are quoted, so the keywords of later releases do not break it.
     pub(crate) fn definition(&self) -> String {
         let (name, prefix) = (quote(&self.name, "\""), quote(&self.prefix, "'"));
-        let (source, comment): (&str, &str) = match (self.is_json(), self.is_strict) {
-            (true, false) => ("", ""),
-            (false, false) => (" ON HASH", V2_COMMENT),
-            (true, true) => (" ON JSON", ""),
-            (false, true) => (" ON HASH", ""),
+        let source: &str = match (self.is_json(), self.is_strict) {
+            (true, false) => "",
+            (true, true) => " ON JSON",
+            (false, _) => " ON HASH",
         };
-        format!("CREATE TABLE {name} ({}){source} PREFIX {prefix}{comment}", self.column_list("\""))
+        let suffix: &str = if self.looks_strict() { V2_COMMENT } else { "" };
+        format!("CREATE TABLE {name} ({}){source} PREFIX {prefix}{suffix}", self.column_list("\""))
     }
 }

@@ -171,7 +171,7 @@ fn stored_definition_is_the_same_table() {
     for text in
         [USERS, r#"create table "A""b" ("from" int, `x.y` text field 'it''s') on hash prefix ''''"#]
     {
-        assert_eq!(table(&table(text).definition()), table(text));
+        assert_eq!(Table::parse_stored(&table(text).definition()).unwrap(), table(text));
     }
 }
 

@@ -15,7 +15,7 @@ use kv_types::id::{KeyspaceId, Timestamp};
 use kv_types::keyspace::{Catalog, KeyspaceChange, SYSTEM_NAMES};
 use kv_types::op::{Key, KeyRange, Page, PageLimit, Row, Value};
 
-use super::SYSTEM;
+use super::{MARKER_PREFIX, SYSTEM};
 use crate::mutants::Mutant;
 
 /// The aborts after which a change of definitions is given up.
@@ -36,6 +36,11 @@ pub fn definition_prefix(keyspace: &str) -> String {
 /// The names of the keyspace and the table that a key of `kv.system` defines, if it does.
 pub fn defined_by(key: &[u8]) -> Option<(&str, &str)> {
     str::from_utf8(key).ok()?.strip_prefix("table/")?.split_once('/')
+}
+
+/// Returns whether a key of `kv.system` is the marker of a table, which goes wherever the definitions go.
+pub fn is_marker(key: &[u8]) -> bool {
+    defined_by(key).is_some_and(|(_, name)| name.starts_with(MARKER_PREFIX))
 }
 
 /// Creates `kv.system` if it is missing, and returns its id.

@@ -2,20 +2,24 @@
 //!
 //! A table is the key `table/KEYSPACE/NAME` in the keyspace `kv.system`, with its `CREATE TABLE` as value. So apply
 //! knows nothing of tables, and a backup has them like any other key. [`keyspaces`] keeps them with their keyspace.
+//!
+//! If a table [looks strict](Table::looks_strict), an `ALTER TABLE` of release 0.5.0 rewrites its definition as a
+//! strict one. So such a table also has a *marker*, an empty key beside its definition, which that release skips.
 
 pub mod keyspaces;
 mod listings;
 mod warnings;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use kv_router::{Answer, Call};
-use kv_task::{Store, StoreError as _, answer};
+use kv_task::{Attempts, Store, StoreError as _, Transaction, answer, transact};
 use kv_types::id::{KeyspaceId, Timestamp};
 use kv_types::index::{Column, Index, Schema, Shape};
 use kv_types::keyspace::DEFAULT_NAME;
+use kv_types::level::FormatLevel;
 use kv_types::op::{Expect, Key, Row, Value, WriteOp, WriteResult};
 use kv_types::program::Input;
 use kv_types::time::Instant;
@@ -25,6 +29,7 @@ use crate::binder::{self, Query};
 use crate::error::{Flaw, flaw, quoted, suggestion};
 use crate::link::{Link, Outcome};
 use crate::parser::Statement;
+use crate::session::RETRY_TIME_MAX;
 use crate::syntax::{Definition, Name};
 use crate::table::{KEYS, Table, TableColumn};
 
@@ -33,6 +38,8 @@ const SYSTEM: &str = "kv.system";
 const LEASE: Duration = Duration::from_secs(1);
 /// The most tables of a keyspace. They are read together.
 const TABLES_MAX: usize = 256;
+/// Precedes the name of a table in the key of its marker. The names of tables have no capitals.
+const MARKER_PREFIX: &str = "LENIENT ";
 
 #[derive(Debug)]
 pub(crate) struct Catalog {
@@ -70,10 +77,14 @@ impl Catalog {
         let mut tables = BTreeMap::from([(KEYS.to_owned(), Arc::new(Table::of_all_keys()))]);
         let mut versions: BTreeMap<String, Timestamp> = BTreeMap::new();
         if let Some(system) = system {
-            for row in
-                keyspaces::scan(link, system, prefix.clone(), link.timestamp().await?).await?
-            {
-                if let Some(table) = stored_table(&row) {
+            let rows: Vec<Row> =
+                keyspaces::scan(link, system, prefix.clone(), link.timestamp().await?).await?;
+            let names =
+                rows.iter().filter_map(|row| Some(keyspaces::defined_by(&row.key.bytes)?.1));
+            let marked: BTreeSet<&str> =
+                names.filter_map(|name| name.strip_prefix(MARKER_PREFIX)).collect();
+            for row in &rows {
+                if let Some(table) = stored_table(row, &marked) {
                     versions.insert(table.name.clone(), row.found.version);
                     tables.insert(table.name.clone(), table.into());
                 }
@@ -194,7 +205,7 @@ impl Catalog {
         let within = |flaw: Flaw| flaw.within(&statement.text);
         let (result, harmless): (Outcome<(), S>, ErrorKind) = match definition {
             Definition::CreateTable(table) => match self.create(link, table).await {
-                Ok(()) => {
+                Ok(ref table) => {
                     let mut found: Vec<String> = warnings::of(link, table, &table.columns).await;
                     found.extend(
                         self.overlapping(table).map(|other| warnings::overlap(table, other)),
@@ -202,7 +213,7 @@ impl Catalog {
                     found.extend(self.index_warnings(table));
                     return Ok(found);
                 }
-                failed => (failed, ErrorKind::Duplicate),
+                Err(error) => (Err(error), ErrorKind::Duplicate),
             },
             Definition::AddColumn(name, column) => {
                 let (key, table) = self.changeable(name).map_err(within)?;
@@ -221,7 +232,10 @@ impl Catalog {
             }
             Definition::DropTable { name, has_data } => {
                 let (key, table) = self.changeable(name).map_err(within)?;
-                link.call(Call::Write(WriteOp::Delete { key })).await?;
+                link.call(Call::Write(WriteOp::Delete { key: key.clone() })).await?;
+                if !table.is_json() {
+                    self.set_marker(link, key, table, false).await?;
+                }
                 link.sleep(LEASE).await;
                 if *has_data {
                     return Ok(Vec::new());
@@ -307,7 +321,8 @@ impl Catalog {
         Key { keyspace: system, bytes: format!("{}{}", self.prefix, table.name).into() }
     }
 
-    async fn create<S: Store>(&self, link: &Link<S>, table: &Table) -> Outcome<(), S> {
+    /// Returns the table as it was stored.
+    async fn create<S: Store>(&self, link: &Link<S>, table: &Table) -> Outcome<Table, S> {
         let exists = || {
             ErrorKind::Duplicate.because(format!(
                 "the table {} already exists; DROP TABLE keeps its keys",
@@ -321,21 +336,54 @@ impl Catalog {
                 .because(format!("a keyspace can have at most {TABLES_MAX} tables"))
                 .into());
         }
+        let mut table: Table = table.clone();
+        // Until the upgrade is finalized, nodes of 0.5.0 may serve the table too, and must agree on its types.
+        if table.looks_strict()
+            && answer::levels(link.call(Call::Levels).await?).level
+                < FormatLevel::LENIENT_HASH_TABLES
+        {
+            table = table.into_strict();
+        }
         let system: KeyspaceId = match self.system {
             Some(system) => system,
             None => keyspaces::create_system(link).await?,
         };
+        let key: Key = self.key(system, &table);
+        if table.looks_strict() {
+            self.set_marker(link, key.clone(), &table, true).await?;
+        }
         let set =
             Op::String(StringOp::Set(table.definition().into(), Only::Absent, Lifetime::Default));
-        let is_set: Output = link
-            .done(Call::Run { key: self.key(system, table), op: set.into(), at: None })
-            .await??;
-        if is_set == true.into() { Ok(()) } else { Err(exists().into()) }
+        let is_set: Output = link.done(Call::Run { key, op: set.into(), at: None }).await??;
+        if is_set == true.into() { Ok(table) } else { Err(exists().into()) }
+    }
+
+    /// Writes or deletes the marker of a table, unless its definition exists: that would be another table's.
+    async fn set_marker<S: Store>(
+        &self,
+        link: &Link<S>,
+        definition: Key,
+        table: &Table,
+        is_marked: bool,
+    ) -> Outcome<(), S> {
+        let bytes = format!("{}{MARKER_PREFIX}{}", self.prefix, table.name).into();
+        let (marker, definition): (&Key, &Key) = (&Key { bytes, ..definition }, &definition);
+        let write = |txn: Transaction<Link<S>>| async move {
+            match txn.get_for_update(definition.clone()).await? {
+                Some(_) => Ok(()),
+                None if is_marked => txn.put(marker.clone(), Value::string("")).await,
+                None => txn.delete(marker.clone()).await,
+            }
+        };
+        transact(link, Attempts::new(link, RETRY_TIME_MAX), write).await.map(drop)
     }
 }
 
 /// The table that a key of the system holds. Anything else that someone has put there must not stop the other tables.
-fn stored_table(row: &Row) -> Option<Table> {
+fn stored_table(row: &Row, marked: &BTreeSet<&str>) -> Option<Table> {
     let Value::String(text) = &row.found.value;
-    Table::parse_stored(str::from_utf8(text).ok()?).ok().filter(|table| table.name != KEYS)
+    let text: &str = str::from_utf8(text).ok()?;
+    let table: Table = Table::parse_stored(text).ok().filter(|table| table.name != KEYS)?;
+    let is_marked: bool = !table.is_json() && marked.contains(table.name.as_str());
+    if is_marked { Table::parse(text).ok() } else { Some(table) }
 }

@@ -12,6 +12,7 @@ mod target;
 use std::collections::BTreeMap;
 use std::path::Path;
 
+use kv_sql::keyspaces::is_marker;
 use kv_task::{Handle, catalog};
 use kv_types::access::AccessChange;
 use kv_types::feed::Feed;
@@ -182,7 +183,7 @@ impl<'a, S: Handle> Restore<'a, S> {
 
     /// The number of SQL tables to restore.
     pub fn table_count(&self) -> u64 {
-        self.tables.definitions.len() as u64
+        self.tables.definitions.keys().filter(|key| !is_marker(key)).count() as u64
     }
 
     /// Leaves out the SQL tables of a single keyspace.
