@@ -227,3 +227,17 @@ fn a_standby_is_promoted_although_its_follower_was_lost_in_the_middle_of_a_file(
     standby.kv("restore --promote --source-lost --timeout 60").succeeds();
     assert!(export(&standby, "") == export(&source, ""));
 }
+
+#[test]
+fn a_unique_index_of_the_target_stops_a_restore_until_it_is_dropped() {
+    let (source, target) = (Cluster::start(1), Cluster::start(1));
+    let file = source.path("all.kvb");
+    source.kv("").input("hash set h/1 a 1\nhash set h/2 a 1\n").succeeds();
+    source.kv("backup").arg(&file).succeeds();
+    target.kv("index create mine --prefix h/ --field a:integer --unique").succeeds();
+
+    target.kv("restore").arg(&file).exits(4).says("'kv index drop'");
+    target.kv("index drop mine").succeeds();
+    target.kv("restore --resume").arg(&file).succeeds();
+    target.kv("keys").succeeds().prints("h/1\nh/2\n");
+}

@@ -1,8 +1,10 @@
 //! Tests with the binaries of the last release.
 
+use std::process::Command;
+
 use kv_tests::cluster::Cluster;
 use kv_tests::process::Process;
-use kv_tests::release::{LAST, Release};
+use kv_tests::release::{LAST, Release, fixture};
 use kv_tests::run::Run;
 use kv_tests::{build, wait};
 use kv_types::id::{NodeId, ShardId};
@@ -113,6 +115,74 @@ fn kv_of_the_last_release_gives_the_same_output_with_new_nodes() {
     large_strings::check(|| old.kv());
 }
 
+/// It reads such a table by the strict rules, and its `ALTER TABLE` stores a strict definition.
+#[test]
+#[ignore = "needs the binaries of release 0.5.0"]
+fn kv_of_the_last_release_respects_a_new_table_of_hashes() {
+    let (old, cluster) = (Release::build(LAST), Cluster::start(1));
+    let sql = |text: &str| cluster.kv("sql --format csv").arg(text);
+    let old_sql = |text: &str| {
+        Run::new(old.kv()).arg("--endpoints").arg(cluster.endpoints()).args(["sql", text])
+    };
+    cluster.kv("hash set t/1 n 7.0").succeeds();
+    sql("CREATE TABLE t (n INTEGER) ON HASH PREFIX 't/'").succeeds();
+
+    old_sql("CREATE TABLE view (n TEXT) ON HASH PREFIX 't/'").succeeds();
+    old_sql("DROP TABLE view WITH DATA").exits(2).says("shares keys with table 't'");
+    old_sql("ALTER TABLE t ADD COLUMN m TEXT").succeeds();
+    sql("SELECT n, m FROM t").succeeds().prints("n,m\n7,\n");
+
+    let file = cluster.path("all.kvb");
+    cluster.kv("backup").arg(&file).succeeds();
+    let restored = cluster.kv("restore --only default --into copy").arg(&file).succeeds();
+    assert!(restored.stdout.contains("2 SQL tables"), "{}", restored.stdout);
+    sql("SELECT n FROM t").args(["--keyspace", "copy"]).succeeds().prints("n\n7\n");
+
+    // The next table of that name has the types that its creator expects.
+    sql("DROP TABLE t").succeeds();
+    old_sql("CREATE TABLE t (n INTEGER) ON HASH PREFIX 't/'").succeeds();
+    sql("SELECT key FROM t WHERE n IS NULL").succeeds().prints("key\nt/1\n");
+    old_sql("DROP TABLE IF EXISTS t").succeeds();
+    sql("SELECT n FROM t").exits(2).says("no table");
+}
+
+/// Release 0.5.0 has made it read-only, but has kept what clients had written before.
+#[test]
+#[ignore = "needs the binaries of release 0.5.0"]
+fn a_standby_of_0_4_that_the_last_release_has_followed_is_reloaded_once() {
+    let (old, mut standby) = (Release::build(LAST), Cluster::builder(1).frontends().prepare());
+    unpack("r3/data/standby.tar.gz", &standby);
+    standby.start_with(0, old.kv_node(&standby.command(0)));
+    standby.wait_until_ready();
+    let restore = |standby: &Cluster, kv: Command, mode: &str| {
+        let kv = Run::new(kv).arg("--endpoints").arg(standby.endpoints());
+        kv.args(["restore", mode, "--allow-wider-access"]).arg(fixture("r3/files/backups"))
+    };
+    let follow = |standby: &Cluster, kv: Command, log: &str| {
+        let command = restore(standby, kv, "--follow").into_command();
+        let follower = Process::start_with_output(command, &standby.path(log));
+        wait::until("the standby follows", || {
+            Some(follower.log()).filter(|log| log.contains("standby is at"))
+        })
+    };
+    for command in ["put stray 1", "delete chunked", "cluster upgrade"] {
+        let kv = Run::new(old.kv()).arg("--endpoints").arg(standby.endpoints());
+        kv.args(command.split(' ')).succeeds();
+    }
+    follow(&standby, old.kv(), "old.log");
+    standby.stop(0);
+    standby.restart(0);
+    standby.wait_until_ready();
+    standby.kv("get stray").succeeds();
+
+    let kv = || Command::new(build::directory().join("kv"));
+    assert!(follow(&standby, kv(), "first.log").contains("reloading"));
+    standby.kv("get stray").exits(1);
+    assert!(!follow(&standby, kv(), "second.log").contains("reloading"));
+    restore(&standby, kv(), "--promote").arg("--source-lost").succeeds();
+    check("r3/content.txt", &standby);
+}
+
 /// A source cannot know which release reads its change files.
 #[test]
 #[ignore = "needs the binaries of release 0.5.0"]
@@ -175,7 +245,8 @@ fn backups_and_a_running_standby_of_the_last_release_last_through_the_upgrade() 
     write(&source, &standby, "upgraded");
     standby.kv("put stray 1").exits(2);
 
-    standby.kv("--timeout 60 restore --promote").arg(backups).succeeds();
+    let promoted = standby.kv("--timeout 60 restore --promote").arg(backups).succeeds();
+    assert!(!promoted.stderr.contains("reloading"), "{}", promoted.stderr);
     assert!(follower.wait().success(), "{}", follower.log());
     standby.kv("--timeout 60 restore --only default --into again").arg(backups).succeeds();
     let expected = source.kv("export -").succeeds().stdout;

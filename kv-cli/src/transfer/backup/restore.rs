@@ -10,6 +10,7 @@ use kv_transfer::job::{Event, Existing, Job, Mode, Outcome, Request, Source, Sta
 use kv_transfer::{ChangeFile, Error, Files, Flaw, Plan, RestorePoint};
 use kv_types::access::Right;
 use kv_types::keyspace::{DEFAULT_NAME, SYSTEM_NAMES};
+use kv_types::values::ErrorKind;
 use kv_types::{lease, revision};
 use serde_json::json;
 
@@ -137,6 +138,8 @@ fn explain(
     args: &RestoreArgs,
     stages: &Stages,
 ) -> Failure {
+    let is_duplicate: bool =
+        matches!(&error, Error::Store(error) if error.kind() == Some(ErrorKind::Duplicate));
     let cause: Failure = match error {
         Error::Fenced => Failure::Dropped {
             what: "another 'kv restore' has taken over".into(),
@@ -149,6 +152,11 @@ fn explain(
     match state.stage {
         _ if !has_written => cause,
         Some(Stage::Opening) => cause.after("the whole restore", "To let clients write, run 'kv restore --abandon'."),
+        // Another attempt would stop at the same key, and only the operator may give the constraint up.
+        _ if is_duplicate => cause.after(
+            format!("up to {records}"),
+            "Drop that index with 'kv index drop' and its --keyspace, then resume; or cancel with --abandon.",
+        ),
         _ if args.follow || args.promote => cause.after(
             format!("up to {records}"),
             "Keep clients disconnected, and run the same command again, or cancel with --abandon.",

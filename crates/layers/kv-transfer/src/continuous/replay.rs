@@ -55,6 +55,8 @@ pub struct Replay<'a, S> {
     pub(crate) overwrites: bool,
     /// True if it keeps what a promotion without the backups needs.
     pub(crate) is_standby: bool,
+    /// True if clients may have changed the keys of earlier runs, so that only a reload makes them the source's.
+    pub(crate) may_have_stray_writes: bool,
     /// The stored progress; none if there is none yet.
     fence: Option<Fence>,
     /// The keyspaces that this run has sealed.
@@ -80,6 +82,7 @@ impl<'a, S: Handle> Replay<'a, S> {
             keeps_keys: false,
             overwrites: false,
             is_standby: false,
+            may_have_stray_writes: false,
             fence: None,
             sealed: BTreeSet::new(),
         }
@@ -110,6 +113,9 @@ impl<'a, S: Handle> Replay<'a, S> {
             );
         }
         self.progress = Progress { run: self.progress.run, ..stored };
+        self.may_have_stray_writes = self.selection.is_none()
+            && self.progress.at.is_some()
+            && !standby::was_loaded_sealed(&self.cluster.store).await?;
         Ok(())
     }
 
@@ -187,7 +193,8 @@ impl<'a, S: Handle> Replay<'a, S> {
         on_record: impl Fn() + Sync,
     ) -> Result<(), Error<S::Error>> {
         let target: Timestamp = point.header.at;
-        let is_reachable = |_: &Timestamp| self.progress.until <= target;
+        let is_reachable =
+            |_: &Timestamp| self.progress.until <= target && !self.may_have_stray_writes;
         let direct: Option<Vec<ChangeFile>> = match self.progress.at.filter(is_reachable) {
             Some(at) => self.intact_run(files, directory, [at, target])?,
             None => None,
@@ -259,6 +266,11 @@ impl<'a, S: Handle> Replay<'a, S> {
         (self.progress.at, self.progress.until, self.progress.loaded) = Default::default();
         self.progress.base = chain.header.at;
         let mut loader: Loader<'_, S> = self.prepare(&chain.header).await?;
+        // The stored progress has no position now, so a later run would load the backup too.
+        self.may_have_stray_writes = false;
+        if self.is_standby {
+            standby::set_loaded_sealed(&self.cluster.store).await?;
+        }
         self.forget_patches().await?;
         for (id, name) in self.names(&chain.header) {
             if used.contains(&name) && !id.is_eventual() {

@@ -11,10 +11,10 @@ use std::path::PathBuf;
 use bytes::Bytes;
 use kv_router::Call;
 use kv_task::{Handle, answer, catalog};
-use kv_types::codec;
 use kv_types::id::{KeyspaceId, Timestamp};
-use kv_types::keyspace::RESTORE_NAME;
+use kv_types::keyspace::{Catalog, RESTORE_NAME};
 use kv_types::op::{Key, Value, WriteOp};
+use kv_types::{codec, lease};
 
 use super::ChangeFile;
 use crate::file::{Files, Header, SchemaItem};
@@ -31,6 +31,29 @@ type Stored = Vec<(Header, Vec<SchemaItem>)>;
 
 async fn home<S: Handle>(store: &S) -> Result<Option<KeyspaceId>, S::Error> {
     Ok(catalog::keyspaces(store).await?.catalog.named(RESTORE_NAME).ok().map(|home| home.id))
+}
+
+fn sealed_key(keyspace: KeyspaceId) -> Key {
+    Key { keyspace, bytes: "loaded-sealed".into() }
+}
+
+/// Returns whether the standby has been sealed since it began to load its backup. Release 0.4.0 had no seals, and 0.5.0
+/// sealed such a standby as it was, with any writes of clients.
+pub(super) async fn was_loaded_sealed<S: Handle>(store: &S) -> Result<bool, S::Error> {
+    let catalog: Catalog = catalog::keyspaces(store).await?.catalog;
+    let Ok(home) = catalog.named(RESTORE_NAME) else { return Ok(false) };
+    // Ids rise, so the seal is older than the progress. This spares most standbys of 0.5.0 a reload.
+    if catalog.named(lease::KEYSPACE).is_ok_and(|system| home.id < system.id) {
+        return Ok(true);
+    }
+    Ok(answer::found(store.call(Call::Get { key: sealed_key(home.id) }).await?).is_some())
+}
+
+/// Records that a backup is about to be loaded under the seals.
+pub(super) async fn set_loaded_sealed<S: Handle>(store: &S) -> Result<(), S::Error> {
+    let Some(keyspace) = home(store).await? else { return Ok(()) };
+    let put = WriteOp::Put { key: sealed_key(keyspace), value: Value::string("") };
+    store.call(Call::Write(put)).await.map(drop)
 }
 
 async fn read<S: Handle>(store: &S) -> Result<Option<(Key, Stored)>, S::Error> {

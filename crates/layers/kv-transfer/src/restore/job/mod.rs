@@ -150,6 +150,12 @@ impl<'a, S: Handle> Job<'a, S> {
         if self.request.mode == Mode::Restore {
             self.replay.start_over();
         }
+        if let Source::Lost = self.request.source {
+            // Its keys are the only copy that is left.
+            self.replay.may_have_stray_writes = false;
+        } else if self.replay.may_have_stray_writes && self.request.mode != Mode::Restore {
+            self.warn("reloading this standby once, because an earlier release may have let clients write to it");
+        }
         if !self.is_continuous {
             self.replay.fixed_spaces = Some(self.plan.spaces.clone());
             self.replay.keeps_keys = self.may_keep_keys().await?;
