@@ -11,6 +11,7 @@ use kv_core::raft::Role;
 use kv_core::tables::SortedMap;
 use kv_types::cluster::ClusterMap;
 use kv_types::id::{AppendId, NodeId, ShardId};
+use kv_types::runs::RunMessage;
 use kv_types::storage::{StorageReply, StorageRequest};
 use kv_types::time::Instant;
 use kv_types::wire::{AdminRequest, ClientRequest, LeadersMessage, PeerMessage};
@@ -71,6 +72,9 @@ impl Placement {
     }
 
     pub(super) fn on_received(&mut self, now: Instant, from: NodeId, message: &PeerMessage) {
+        if let PeerMessage::Run(RunMessage::Stamp { mark, .. }) = message {
+            self.spreading.on_stamp(from, mark.run.number);
+        }
         if let PeerMessage::Leaders(message) = message {
             self.spreading.on_received(now, from, message);
             if let LeadersMessage::Chosen(shard) = message {

@@ -1,5 +1,6 @@
 //! The decisions of a meta leader to spread the leaders, against the loads that it knows.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use kv_core::tables::SortedMap;
@@ -32,6 +33,8 @@ pub(super) struct Spreading {
     pub(super) must_until: Instant,
     /// The end according to the last question, which counts once the node has answered.
     asked_until: Instant,
+    /// The number of the latest run from which each peer has sent a frame.
+    runs: BTreeMap<NodeId, u64>,
 }
 
 impl Spreading {
@@ -57,6 +60,15 @@ impl Spreading {
         }
         if let Some(load) = self.reports.get_mut(&from) {
             load.has_spare_processor = true;
+        }
+    }
+
+    /// Takes the stamp that ends a frame. The node drops a late frame of a peer's earlier run without an event.
+    pub(super) fn on_stamp(&mut self, from: NodeId, run: u64) {
+        let latest: &mut u64 = self.runs.entry(from).or_default();
+        *latest = run.max(*latest);
+        if run < *latest {
+            self.on_ignored(from);
         }
     }
 
