@@ -8,7 +8,7 @@ use kv_types::cluster::MemberState;
 use kv_types::id::{Incarnation, LogId, LogIndex, NodeId, ShardId, Term};
 use kv_types::op::WriteOp;
 use kv_types::wire::{
-    AdminReply, AdminRequest, PeerFrame, PeerMessage, RaftMessage, Refusal, VoteKind,
+    AdminReply, AdminRequest, MapMessage, PeerFrame, PeerMessage, RaftMessage, Refusal, VoteKind,
 };
 
 use super::cluster::{key, put};
@@ -232,6 +232,30 @@ fn replica_that_a_late_append_makes_does_not_stay() {
     assert!(replicas(&cluster, node).contains(&shard), "the map may be behind the append");
     cluster.run(Duration::from_secs(5));
     assert!(!replicas(&cluster, node).contains(&shard), "but it is not");
+}
+
+#[test]
+fn removed_node_ignores_the_rest_of_the_frame_that_tells_it() {
+    let mut cluster = Cluster::formed(3);
+    let (teller, removed) = (NodeId(2), NodeId(1));
+    join(&mut cluster, 4);
+    cluster.run(Duration::from_secs(60));
+    let is_between = |frame: &&PeerFrame| (frame.from, frame.to) == (teller, removed);
+    let frame = cluster.sent.iter().rfind(is_between).expect("they gossip").clone();
+    cluster.stop(removed);
+    cluster.run(Duration::from_secs(10));
+    let request = AdminRequest::RemoveNode { id: removed, force: true };
+    assert_eq!(admin(&mut cluster, request), Ok(AdminReply::Done));
+    cluster.run(Duration::from_secs(60));
+    let map = cluster.node(teller).map().expect("it is formed").clone();
+
+    cluster.start(removed);
+    assert!(!cluster.events(removed).contains(&Event::Removed), "nobody has told it yet");
+    let append = PeerMessage::Raft { shard: ShardId(1), message: late_append() };
+    let messages = vec![PeerMessage::Map(MapMessage::Map(map)), append];
+    cluster.input(removed, Arrival::Receive(PeerFrame { messages, ..frame }));
+    assert!(cluster.events(removed).contains(&Event::Removed));
+    assert_eq!(replicas(&cluster, removed), []);
 }
 
 /// The configuration that left it out was perhaps committed with its help, and a candidate that has

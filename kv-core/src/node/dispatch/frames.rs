@@ -56,6 +56,10 @@ impl Node {
                 }
                 for message in frame.messages {
                     self.on_peer_message(frame.from, message);
+                    // A map may have removed this node, which must not take the rest.
+                    if !matches!(self.core.phase, Phase::Running) {
+                        break;
+                    }
                 }
             }
             (None, Phase::Wiped | Phase::Removed | Phase::Suspect(_)) => {}

@@ -86,6 +86,9 @@ impl Node {
             } else if let PeerMessage::Gossip(GossipMessage::Digest { address, .. }) = message {
                 gossip::ask_stranger(&mut self.core, frame.from, address);
             }
+            if !matches!(self.core.phase, Phase::Running) {
+                break;
+            }
         }
     }
 
