@@ -474,7 +474,11 @@ fn undrawn_faults(loaded: &Loaded) -> Vec<String> {
     });
     let is_scripted =
         |name: &String| script.faults.iter().any(|fault| fault.kind.to_string() == *name);
-    random.map(|(name, _)| name.clone()).filter(|name| !is_scripted(name)).collect()
+    // The operator who changes the members is a client, and works under a script too.
+    random
+        .map(|(name, _)| name.clone())
+        .filter(|name| name != "membership" && !is_scripted(name))
+        .collect()
 }
 
 /// Copies a file that may have been written by hand to the first free `FILE.N`.

@@ -80,9 +80,10 @@ fn a_sync_fails_on_each_of_several_targets() {
 
 #[test]
 fn a_random_fault_that_a_script_overrides_is_reported() {
-    let script: &str = "faults.partition = {}\nscript = { check = 'durability', faults = [] }";
+    let script: &str = "faults.partition = {}\nfaults.membership = {}\nscript = { check = 'durability', faults = [] }";
     let (_, printed) = kv_sim(&["--seed", "1"], &format!("{PACED}{script}"));
     assert!(printed.contains("warning: `faults.partition`"), "{printed}");
+    assert!(!printed.contains("warning: `faults.membership`"), "{printed}");
 }
 
 #[test]
