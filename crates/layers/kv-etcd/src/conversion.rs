@@ -16,7 +16,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use kv_router::Call;
 use kv_task::etcd::Home;
-use kv_task::{Store, answer, join_all};
+use kv_task::{Store, answer, catalog, join_all};
 use kv_types::access::UserId;
 use kv_types::etcd::{self, Attached, Failure, Op, Query};
 use kv_types::id::{KeyspaceId, Timestamp};
@@ -206,13 +206,14 @@ async fn convert<S: Store + 'static>(leases: &Leases<S>, home: Home, native: Lea
     }
 }
 
-/// Links a native lease unless it has native keys.
+/// Links a native lease unless it has native keys or locks.
 async fn link_if_unused<S: Store + 'static>(
     leases: &Leases<S>,
     home: Home,
     native: LeaseId,
 ) -> Result {
-    let keys: Vec<Key> = leases.inspect(native).await?.keys;
+    let keys: Vec<Key> =
+        leases.owned_keys(native, catalog::timestamp(&leases.store).await?).await?;
     if keys.iter().any(|key| key.keyspace != home.keyspace || !etcd::is_key(&key.bytes)) {
         return Ok(());
     }

@@ -247,17 +247,22 @@ impl<S: Store + 'static> Leases<S> {
         let found =
             answer::found(self.store.call(Call::GetAt { key: self.own(id.key()), at }).await?);
         let Found { version, value: Value::String(value) } = found.ok_or_else(|| ended(id))?;
-        let keys =
-            self.attached(id.rows(), at).await?.into_iter().filter_map(|(_, state)| match state {
-                Attachment::Owned(key) => Some(key),
-                Attachment::Detached | Attachment::Dropped(_) => None,
-            });
+        let keys: Vec<Key> = self.owned_keys(id, at).await?;
         let time: ClusterTime = catalog::time(&self.store).await?;
         Ok(LeaseInfo {
             lifetime: ttl_of(&value),
             left: running_time_left(version, ttl_of(&value), at, &time),
-            keys: keys.filter(|key| key.keyspace != self.system).collect(),
+            keys: keys.into_iter().filter(|key| key.keyspace != self.system).collect(),
         })
+    }
+
+    /// The keys that end with a lease, including its entries in lock queues.
+    pub async fn owned_keys(&self, id: LeaseId, at: Timestamp) -> Result<Vec<Key>, S::Error> {
+        let owned = |(_, state): Attached| match state {
+            Attachment::Owned(key) => Some(key),
+            Attachment::Detached | Attachment::Dropped(_) => None,
+        };
+        Ok(self.attached(id.rows(), at).await?.into_iter().filter_map(owned).collect())
     }
 
     /// Attaches a key to a lease when `txn` commits. The transaction must write the key.
