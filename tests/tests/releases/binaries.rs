@@ -146,6 +146,63 @@ fn kv_of_the_last_release_respects_a_new_table_of_hashes() {
     sql("SELECT n FROM t").exits(2).says("no table");
 }
 
+#[test]
+#[ignore = "needs the binaries of release 0.5.0"]
+fn a_restore_keeps_the_types_of_tables_that_the_last_release_has_changed() {
+    let (old, cluster) = (Release::build(LAST), Cluster::start(1));
+    let new_sql = |keyspace: &str, text: &str| {
+        cluster.kv("sql --format csv").args(["--keyspace", keyspace, text]).succeeds()
+    };
+    let old_sql = |keyspace: &str, text: &str| {
+        let kv = Run::new(old.kv()).arg("--endpoints").arg(cluster.endpoints());
+        kv.args(["sql", "--keyspace", keyspace, text]).succeeds()
+    };
+    let file = cluster.path("all.kvb");
+    let restore = |from: &str, into: &str| {
+        cluster.kv("restore").arg(&file).args(["--only", from, "--into", into])
+    };
+    for name in ["strict", "altered", "dropped", "same", "other"] {
+        cluster.kv("keyspace create").arg(name).succeeds();
+    }
+    let create = "CREATE TABLE t (n INTEGER, m TEXT) ON HASH PREFIX 't/'";
+    cluster.kv("hash set t/1 n 7.0 --keyspace strict").succeeds();
+    old_sql("strict", create);
+    new_sql("altered", "CREATE TABLE t (n INTEGER) ON HASH PREFIX 't/'");
+    old_sql("altered", "ALTER TABLE t ADD COLUMN m TEXT");
+    cluster.kv("backup").arg(&file).succeeds();
+
+    new_sql("dropped", create);
+    old_sql("dropped", "DROP TABLE t");
+    restore("strict", "dropped").succeeds();
+    new_sql("dropped", "SELECT key FROM t WHERE n IS NULL").prints("key\nt/1\n");
+
+    // The types count, not the text of the definitions.
+    new_sql("same", create);
+    restore("altered", "same").succeeds();
+    old_sql("other", create);
+    restore("altered", "other").exits(2).says("differs");
+}
+
+/// Any other lease without keys may be one that the etcd API of 0.4.0 has granted, and would outlast its user.
+#[test]
+#[ignore = "needs the binaries of release 0.5.0"]
+fn a_lease_that_holds_a_lock_is_not_taken_for_an_etcd_lease() {
+    let (old, mut cluster) = (Release::build(LAST), Cluster::builder(1).frontends().prepare());
+    unpack("r4/data/upgraded.tar.gz", &cluster);
+    cluster.start_with(0, old.kv_node(&cluster.command(0)));
+    cluster.wait_until_ready();
+    // The holder is killed, so the lock stays.
+    let mut holder = old.kv();
+    holder.arg("--endpoints").arg(cluster.endpoints());
+    holder.args(["lock", "job", "--ttl", "1h", "--", "sh", "-c", "kill -KILL $PPID"]);
+    holder.status().unwrap();
+
+    cluster.stop(0);
+    cluster.restart(0);
+    cluster.wait_until_ready();
+    check("r4/data/lock.txt", &cluster);
+}
+
 /// Release 0.5.0 has made it read-only, but has kept what clients had written before.
 #[test]
 #[ignore = "needs the binaries of release 0.5.0"]
@@ -219,7 +276,13 @@ fn backups_and_a_running_standby_of_the_last_release_last_through_the_upgrade() 
     let mut source = Cluster::builder(3).options(&options).prepare();
     (0..3).for_each(|at| source.start_with(at, old.kv_node(&source.command(at))));
     source.wait_until_ready();
-    let mut standby = start_old(&old, 1);
+    // The etcd port creates `kv.system` before the seal, as a follower of 0.4.0 did.
+    let mut standby = Cluster::builder(1).frontends().prepare();
+    standby.start_with(0, old.kv_node(&standby.command(0)));
+    standby.wait_until_ready();
+    wait::until("kv.system", || {
+        standby.kv("keyspace list").succeeds().stdout.contains("kv.system").then_some(())
+    });
     wait::until("a change file", || directory.path().join("changes").exists().then_some(()));
     let old_kv = Run::new(old.kv()).arg("--endpoints").arg(standby.endpoints());
     let follow = old_kv.args(["--timeout", "60", "restore", backups, "--follow"]).into_command();

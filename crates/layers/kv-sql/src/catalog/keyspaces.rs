@@ -9,14 +9,16 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use bytes::Bytes;
 use kv_router::{Call, CallError};
 use kv_task::{Attempts, Handle, Store, StoreError as _, Transaction, answer, catalog, transact};
 use kv_types::id::{KeyspaceId, Timestamp};
 use kv_types::keyspace::{Catalog, KeyspaceChange, SYSTEM_NAMES};
 use kv_types::op::{Key, KeyRange, Page, PageLimit, Row, Value};
 
-use super::{MARKER_PREFIX, SYSTEM};
+use super::SYSTEM;
 use crate::mutants::Mutant;
+use crate::table::{KEYS, Table};
 
 /// The aborts after which a change of definitions is given up.
 const ABORTS_MAX: u32 = 4;
@@ -24,6 +26,8 @@ const ABORTS_MAX: u32 = 4;
 const ARCHIVES_MAX: usize = 32;
 /// The id in the archive of a keyspace that was dropped without an archive.
 const UNKNOWN_ID: u32 = 0;
+/// Precedes the name of a table in the key of its marker. The names of tables have no capitals.
+const MARKER_PREFIX: &str = "LENIENT ";
 
 /// The definitions of one keyspace, by the names of the tables.
 type Tables = BTreeMap<String, Value>;
@@ -41,6 +45,19 @@ pub fn defined_by(key: &[u8]) -> Option<(&str, &str)> {
 /// Returns whether a key of `kv.system` is the marker of a table, which goes wherever the definitions go.
 pub fn is_marker(key: &[u8]) -> bool {
     defined_by(key).is_some_and(|(_, name)| name.starts_with(MARKER_PREFIX))
+}
+
+/// The key of the marker for the key of a definition.
+pub fn marker_of(definition: &[u8]) -> Bytes {
+    let (keyspace, name) = defined_by(definition).unwrap_or_default();
+    format!("{}{MARKER_PREFIX}{name}", definition_prefix(keyspace)).into()
+}
+
+/// The table that a stored definition describes. Anything else in its place must not stop the other tables.
+pub fn stored_table(definition: &[u8], is_marked: bool) -> Option<Table> {
+    let text: &str = str::from_utf8(definition).ok()?;
+    let table: Table = Table::parse_stored(text).ok().filter(|table| table.name != KEYS)?;
+    if is_marked && !table.is_json() { Table::parse(text).ok() } else { Some(table) }
 }
 
 /// Creates `kv.system` if it is missing, and returns its id.

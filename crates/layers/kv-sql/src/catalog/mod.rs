@@ -14,6 +14,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use bytes::Bytes;
 use kv_router::{Answer, Call};
 use kv_task::{Attempts, Store, StoreError as _, Transaction, answer, transact};
 use kv_types::id::{KeyspaceId, Timestamp};
@@ -38,8 +39,6 @@ const SYSTEM: &str = "kv.system";
 const LEASE: Duration = Duration::from_secs(1);
 /// The most tables of a keyspace. They are read together.
 const TABLES_MAX: usize = 256;
-/// Precedes the name of a table in the key of its marker. The names of tables have no capitals.
-const MARKER_PREFIX: &str = "LENIENT ";
 
 #[derive(Debug)]
 pub(crate) struct Catalog {
@@ -79,12 +78,11 @@ impl Catalog {
         if let Some(system) = system {
             let rows: Vec<Row> =
                 keyspaces::scan(link, system, prefix.clone(), link.timestamp().await?).await?;
-            let names =
-                rows.iter().filter_map(|row| Some(keyspaces::defined_by(&row.key.bytes)?.1));
-            let marked: BTreeSet<&str> =
-                names.filter_map(|name| name.strip_prefix(MARKER_PREFIX)).collect();
+            let keys: BTreeSet<&Bytes> = rows.iter().map(|row| &row.key.bytes).collect();
             for row in &rows {
-                if let Some(table) = stored_table(row, &marked) {
+                let Value::String(text) = &row.found.value;
+                let is_marked: bool = keys.contains(&keyspaces::marker_of(&row.key.bytes));
+                if let Some(table) = keyspaces::stored_table(text, is_marked) {
                     versions.insert(table.name.clone(), row.found.version);
                     tables.insert(table.name.clone(), table.into());
                 }
@@ -234,7 +232,7 @@ impl Catalog {
                 let (key, table) = self.changeable(name).map_err(within)?;
                 link.call(Call::Write(WriteOp::Delete { key: key.clone() })).await?;
                 if !table.is_json() {
-                    self.set_marker(link, key, table, false).await?;
+                    set_marker(link, &key, false).await?;
                 }
                 link.sleep(LEASE).await;
                 if *has_data {
@@ -350,40 +348,24 @@ impl Catalog {
         };
         let key: Key = self.key(system, &table);
         if table.looks_strict() {
-            self.set_marker(link, key.clone(), &table, true).await?;
+            set_marker(link, &key, true).await?;
         }
         let set =
             Op::String(StringOp::Set(table.definition().into(), Only::Absent, Lifetime::Default));
         let is_set: Output = link.done(Call::Run { key, op: set.into(), at: None }).await??;
         if is_set == true.into() { Ok(table) } else { Err(exists().into()) }
     }
-
-    /// Writes or deletes the marker of a table, unless its definition exists: that would be another table's.
-    async fn set_marker<S: Store>(
-        &self,
-        link: &Link<S>,
-        definition: Key,
-        table: &Table,
-        is_marked: bool,
-    ) -> Outcome<(), S> {
-        let bytes = format!("{}{MARKER_PREFIX}{}", self.prefix, table.name).into();
-        let (marker, definition): (&Key, &Key) = (&Key { bytes, ..definition }, &definition);
-        let write = |txn: Transaction<Link<S>>| async move {
-            match txn.get_for_update(definition.clone()).await? {
-                Some(_) => Ok(()),
-                None if is_marked => txn.put(marker.clone(), Value::string("")).await,
-                None => txn.delete(marker.clone()).await,
-            }
-        };
-        transact(link, Attempts::new(link, RETRY_TIME_MAX), write).await.map(drop)
-    }
 }
 
-/// The table that a key of the system holds. Anything else that someone has put there must not stop the other tables.
-fn stored_table(row: &Row, marked: &BTreeSet<&str>) -> Option<Table> {
-    let Value::String(text) = &row.found.value;
-    let text: &str = str::from_utf8(text).ok()?;
-    let table: Table = Table::parse_stored(text).ok().filter(|table| table.name != KEYS)?;
-    let is_marked: bool = !table.is_json() && marked.contains(table.name.as_str());
-    if is_marked { Table::parse(text).ok() } else { Some(table) }
+/// Writes or deletes the marker of a table, unless its definition exists: that would be another table's.
+async fn set_marker<S: Store>(link: &Link<S>, definition: &Key, is_marked: bool) -> Outcome<(), S> {
+    let marker: &Key = &Key { bytes: keyspaces::marker_of(&definition.bytes), ..*definition };
+    let write = |txn: Transaction<Link<S>>| async move {
+        match txn.get_for_update(definition.clone()).await? {
+            Some(_) => Ok(()),
+            None if is_marked => txn.put(marker.clone(), Value::string("")).await,
+            None => txn.delete(marker.clone()).await,
+        }
+    };
+    transact(link, Attempts::new(link, RETRY_TIME_MAX), write).await.map(drop)
 }

@@ -115,7 +115,7 @@ impl<'a, S: Handle> Replay<'a, S> {
         self.progress = Progress { run: self.progress.run, ..stored };
         self.may_have_stray_writes = self.selection.is_none()
             && self.progress.at.is_some()
-            && !standby::was_loaded_sealed(&self.cluster.store).await?;
+            && !standby::was_loaded_sealed(&self.cluster.store, &self.progress).await?;
         Ok(())
     }
 
@@ -268,9 +268,6 @@ impl<'a, S: Handle> Replay<'a, S> {
         let mut loader: Loader<'_, S> = self.prepare(&chain.header).await?;
         // The stored progress has no position now, so a later run would load the backup too.
         self.may_have_stray_writes = false;
-        if self.is_standby {
-            standby::set_loaded_sealed(&self.cluster.store).await?;
-        }
         self.forget_patches().await?;
         for (id, name) in self.names(&chain.header) {
             if used.contains(&name) && !id.is_eventual() {

@@ -16,7 +16,7 @@ use kv_types::keyspace::{Catalog, RESTORE_NAME};
 use kv_types::op::{Key, Value, WriteOp};
 use kv_types::{codec, lease};
 
-use super::ChangeFile;
+use super::{ChangeFile, Progress};
 use crate::file::{Files, Header, SchemaItem};
 
 /// The largest change file that is kept in memory and in the standby, and the part of it that one key holds.
@@ -39,18 +39,27 @@ fn sealed_key(keyspace: KeyspaceId) -> Key {
 
 /// Returns whether the standby has been sealed since it began to load its backup. Release 0.4.0 had no seals, and 0.5.0
 /// sealed such a standby as it was, with any writes of clients.
-pub(super) async fn was_loaded_sealed<S: Handle>(store: &S) -> Result<bool, S::Error> {
+pub(super) async fn was_loaded_sealed<S: Handle>(
+    store: &S,
+    progress: &Progress,
+) -> Result<bool, S::Error> {
     let catalog: Catalog = catalog::keyspaces(store).await?.catalog;
     let Ok(home) = catalog.named(RESTORE_NAME) else { return Ok(false) };
-    // Ids rise, so the seal is older than the progress. This spares most standbys of 0.5.0 a reload.
+    // Two signs spare most standbys of 0.5.0 a reload. First, ids rise, so this seal is older than the progress.
     if catalog.named(lease::KEYSPACE).is_ok_and(|system| home.id < system.id) {
+        return Ok(true);
+    }
+    // Second, the header of the base was stored under the seal. With eventual keyspaces, the base moves on.
+    let stored: Stored = read(store).await?.map(|(_, stored)| stored).unwrap_or_default();
+    let has_eventual: bool = progress.loaded.keys().any(|id| id.is_eventual());
+    if !has_eventual && stored.iter().any(|(header, _)| header.at == progress.base) {
         return Ok(true);
     }
     Ok(answer::found(store.call(Call::Get { key: sealed_key(home.id) }).await?).is_some())
 }
 
-/// Records that a backup is about to be loaded under the seals.
-pub(super) async fn set_loaded_sealed<S: Handle>(store: &S) -> Result<(), S::Error> {
+/// Records that the standby has no stray writes.
+pub(crate) async fn set_loaded_sealed<S: Handle>(store: &S) -> Result<(), S::Error> {
     let Some(keyspace) = home(store).await? else { return Ok(()) };
     let put = WriteOp::Put { key: sealed_key(keyspace), value: Value::string("") };
     store.call(Call::Write(put)).await.map(drop)

@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use kv_router::Call;
-use kv_sql::keyspaces::{self, defined_by, definition_prefix};
+use kv_sql::Table;
+use kv_sql::keyspaces::{self, defined_by, definition_prefix, marker_of, stored_table};
 use kv_task::{Handle, catalog};
 use kv_types::id::{KeyspaceId, Timestamp};
 use kv_types::keyspace::Catalog;
@@ -16,6 +17,15 @@ use crate::Error;
 use crate::file::{Header, Space};
 use crate::record::{Item, Record};
 
+/// Definitions and markers by their keys.
+type Definitions = BTreeMap<Bytes, Bytes>;
+
+/// The table that a key defines, or else its value.
+fn table<'a>(all: &'a Definitions, key: &Bytes) -> Result<Table, &'a Bytes> {
+    let value: &Bytes = &all[key];
+    stored_table(value, all.contains_key(&marker_of(key))).ok_or(value)
+}
+
 pub(crate) struct Tables {
     /// The id of `kv.system` in the backup.
     system: Option<KeyspaceId>,
@@ -24,7 +34,7 @@ pub(crate) struct Tables {
     /// The old and new names of the keyspaces whose tables are restored.
     names: BTreeMap<String, String>,
     /// By their keys in the target cluster.
-    pub(super) definitions: BTreeMap<Bytes, Bytes>,
+    pub(super) definitions: Definitions,
 }
 
 impl Tables {
@@ -83,38 +93,62 @@ impl Tables {
         store: &S,
         catalog: &Catalog,
     ) -> Result<(), Error<S::Error>> {
+        let existing: Definitions = self.existing(store, catalog).await?;
+        let differs = |key: &&Bytes| {
+            existing.contains_key(*key) && table(&existing, key) != table(&self.definitions, key)
+        };
+        let Some(key) = self.definitions.keys().find(differs) else { return Ok(()) };
+        let (keyspace, table) = defined_by(key).unwrap_or_default();
+        let what = format!(
+            "table '{}' in keyspace '{keyspace}' differs from the one in the backup",
+            table.escape_debug()
+        );
+        refuse(what, "Drop it first.")
+    }
+
+    /// What the cluster has in the keyspaces whose tables are restored.
+    async fn existing<S: Handle>(
+        &self,
+        store: &S,
+        catalog: &Catalog,
+    ) -> Result<Definitions, S::Error> {
+        let mut existing = Definitions::new();
         let Some(system) = catalog.named(SYSTEM).ok().filter(|_| !self.definitions.is_empty())
         else {
-            return Ok(());
+            return Ok(existing);
         };
         let at: Timestamp = catalog::timestamp(store).await?;
         for name in self.names.values().filter(|name| id_of::<S>(catalog, name).is_ok()) {
             for Row { key, found } in
                 keyspaces::scan(store, system.id, definition_prefix(name), at).await?
             {
-                let Value::String(existing) = &found.value;
-                if self.definitions.get(&key.bytes).is_some_and(|definition| definition != existing)
-                {
-                    let table = defined_by(&key.bytes).unwrap_or_default().1.escape_debug();
-                    let what = format!(
-                        "table '{table}' in keyspace '{name}' differs from the one in the backup"
-                    );
-                    return refuse(what, "Drop it first.");
-                }
+                let Value::String(definition) = found.value;
+                existing.insert(key.bytes, definition);
             }
         }
-        Ok(())
+        Ok(existing)
     }
 
     /// Stores the tables of a single keyspace, one by one so that the audit log shows them.
     pub(super) async fn write<S: Handle>(&self, store: &S) -> Result<(), S::Error> {
-        if self.has_system || self.definitions.is_empty() {
+        if self.definitions.is_empty() {
             return Ok(());
         }
-        let keyspace: KeyspaceId = match catalog::keyspaces(store).await?.catalog.named(SYSTEM) {
+        let catalog: Catalog = catalog::keyspaces(store).await?.catalog;
+        let keyspace: KeyspaceId = match catalog.named(SYSTEM) {
             Ok(system) => system.id,
             Err(_) => keyspaces::create_system(store).await?,
         };
+        // A `DROP TABLE` of release 0.5.0 leaves the marker, which would change the types of a restored table.
+        let existing: Definitions = self.existing(store, &catalog).await?;
+        for bytes in self.definitions.keys().map(|key| marker_of(key)) {
+            if existing.contains_key(&bytes) && !self.definitions.contains_key(&bytes) {
+                store.call(Call::Write(WriteOp::Delete { key: Key { keyspace, bytes } })).await?;
+            }
+        }
+        if self.has_system {
+            return Ok(());
+        }
         for (bytes, definition) in self.definitions.clone() {
             let put =
                 WriteOp::Put { key: Key { keyspace, bytes }, value: Value::String(definition) };

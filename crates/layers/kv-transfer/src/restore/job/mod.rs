@@ -150,11 +150,8 @@ impl<'a, S: Handle> Job<'a, S> {
         if self.request.mode == Mode::Restore {
             self.replay.start_over();
         }
-        if let Source::Lost = self.request.source {
-            // Its keys are the only copy that is left.
-            self.replay.may_have_stray_writes = false;
-        } else if self.replay.may_have_stray_writes && self.request.mode != Mode::Restore {
-            self.warn("reloading this standby once, because an earlier release may have let clients write to it");
+        if self.replay.may_have_stray_writes && self.request.mode != Mode::Restore {
+            self.announce_stray_writes();
         }
         if !self.is_continuous {
             self.replay.fixed_spaces = Some(self.plan.spaces.clone());
@@ -164,6 +161,9 @@ impl<'a, S: Handle> Job<'a, S> {
         }
         self.pass_source_time().await?;
         self.advance().await?;
+        if self.replay.is_standby && self.request.mode == Mode::Follow {
+            crate::continuous::standby::set_loaded_sealed(&self.cluster.store).await?;
+        }
         self.refresh_eventual().await
     }
 
@@ -416,6 +416,14 @@ impl<'a, S: Handle> Job<'a, S> {
         let is_unchanged =
             before.0.is_some() && before == (self.replay.position(), self.replay.progress.until);
         match result {
+            // An earlier point would discard data that the standby has.
+            Err(Error::Flaw(Flaw(what))) if is_unchanged && self.replay.may_have_stray_writes => {
+                refuse(
+                    what,
+                    "Retry after the next full backup. If the source is gone, keep the keys that are here with \
+                 'kv restore --promote --source-lost' without a location.",
+                )
+            }
             Err(Error::Flaw(flaw)) if is_unchanged && self.request.mode != Mode::Follow => {
                 unusable(flaw)
             }

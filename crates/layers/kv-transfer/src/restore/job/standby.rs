@@ -128,6 +128,19 @@ impl<S: Handle> Job<'_, S> {
         ));
     }
 
+    /// Says what becomes of the keys that clients may have changed. Without backups, they are the only copy.
+    pub(super) fn announce_stray_writes(&mut self) {
+        let consequence: &str = if let Source::Lost = self.request.source {
+            self.replay.may_have_stray_writes = false;
+            "without the backups, their writes stay"
+        } else {
+            "reloading it once"
+        };
+        self.warn(&format!(
+            "if release 0.4.0 set this standby up, clients could write to it; {consequence}"
+        ));
+    }
+
     pub(super) async fn check_other_cluster(&self) -> Result<(), Error<S::Error>> {
         if answer::map(self.cluster.store.call(Call::Map).await?).map.cluster
             == self.header().cluster
@@ -209,8 +222,12 @@ impl<S: Handle> Job<'_, S> {
 
 /// The point that a standby has reached, which needs no files.
 pub(super) async fn reached_point<S: Handle>(store: &S) -> Result<RestorePoint, Error<S::Error>> {
-    let Some((Progress { at: Some(position), .. }, _)) = Progress::read(store, None).await? else {
-        return not_a_standby();
+    let Some((progress, _)) = Progress::read(store, None).await? else { return not_a_standby() };
+    let Some(position) = progress.at else {
+        return refuse(
+            "this cluster has loaded only a part of a full backup".into(),
+            "Name the location of the backups, or keep the incomplete keys with 'kv restore --abandon'.",
+        );
     };
     let Some(header) = standby::header(store, position).await? else {
         return refuse(
