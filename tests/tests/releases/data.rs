@@ -232,6 +232,11 @@ fn standby_of_0_4_is_promoted() {
 }
 
 #[test]
+fn standby_of_0_4_is_promoted_although_its_full_backup_is_corrupt() {
+    check_archive("r3/data/standby.tar.gz", 1, &["r3/data/standby-corrupt.txt", "r3/content.txt"]);
+}
+
+#[test]
 fn keys_that_0_4_wrote_while_time_lagged_do_not_expire_early() {
     check_archive("r3/lagged/node.tar.gz", 1, &["r3/lagged/kv.txt"]);
 }

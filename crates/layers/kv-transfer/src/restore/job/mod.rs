@@ -151,7 +151,10 @@ impl<'a, S: Handle> Job<'a, S> {
             self.replay.start_over();
         }
         if self.replay.may_have_stray_writes && self.request.mode != Mode::Restore {
-            self.announce_stray_writes();
+            match self.request.source {
+                Source::Lost => self.keep_stray_writes(),
+                _ => self.warn(&format!("{}; reloading it once", standby::STRAY_WRITES)),
+            }
         }
         if !self.is_continuous {
             self.replay.fixed_spaces = Some(self.plan.spaces.clone());
@@ -160,7 +163,17 @@ impl<'a, S: Handle> Job<'a, S> {
                 self.replay.keeps_keys && self.request.existing == Existing::Overwrite;
         }
         self.pass_source_time().await?;
-        self.advance().await?;
+        let is_source_lost: bool = self.request.mode == Mode::Promote { waits_for_source: false };
+        match self.advance().await {
+            // No better backup will come, so the standby's keys are the only copy.
+            Err(Error::Refused(..))
+                if is_source_lost && self.replay.may_have_stray_writes && !self.has_written =>
+            {
+                self.keep_stray_writes();
+                self.advance().await?;
+            }
+            result => result?,
+        }
         if self.replay.is_standby && self.request.mode == Mode::Follow {
             crate::continuous::standby::set_loaded_sealed(&self.cluster.store).await?;
         }
@@ -420,8 +433,7 @@ impl<'a, S: Handle> Job<'a, S> {
             Err(Error::Flaw(Flaw(what))) if is_unchanged && self.replay.may_have_stray_writes => {
                 refuse(
                     what,
-                    "Retry after the next full backup. If the source is gone, keep the keys that are here with \
-                 'kv restore --promote --source-lost' without a location.",
+                    "Retry after the next full backup. If the source is gone, use --promote --source-lost.",
                 )
             }
             Err(Error::Flaw(flaw)) if is_unchanged && self.request.mode != Mode::Follow => {

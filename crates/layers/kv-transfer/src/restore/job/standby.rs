@@ -20,6 +20,9 @@ pub const POLL_INTERVAL: Duration = Duration::from_millis(500);
 pub const SILENCE_MAX: Duration = Duration::from_secs(45);
 /// How often a standby with eventual keyspaces looks for a newer full backup.
 const EVENTUAL_INTERVAL: Duration = Duration::from_secs(60);
+/// The beginning of the warnings for a standby that is not known to have been sealed from the start.
+pub(super) const STRAY_WRITES: &str =
+    "if release 0.4.0 set this standby up, clients could write to it";
 
 impl<S: Handle> Job<'_, S> {
     /// The last restore point that was reached; none during a reload.
@@ -128,17 +131,10 @@ impl<S: Handle> Job<'_, S> {
         ));
     }
 
-    /// Says what becomes of the keys that clients may have changed. Without backups, they are the only copy.
-    pub(super) fn announce_stray_writes(&mut self) {
-        let consequence: &str = if let Source::Lost = self.request.source {
-            self.replay.may_have_stray_writes = false;
-            "without the backups, their writes stay"
-        } else {
-            "reloading it once"
-        };
-        self.warn(&format!(
-            "if release 0.4.0 set this standby up, clients could write to it; {consequence}"
-        ));
+    /// Gives up the reload that would remove what clients may have written.
+    pub(super) fn keep_stray_writes(&mut self) {
+        self.replay.may_have_stray_writes = false;
+        self.warn(&format!("{STRAY_WRITES}; without an intact backup, their writes stay"));
     }
 
     pub(super) async fn check_other_cluster(&self) -> Result<(), Error<S::Error>> {
