@@ -441,7 +441,7 @@ pub(super) const ALL: &[Mutant] = mutants! {
     Core::RetentionCountsGap: "time/single-node", 0, "time";
     Core::LeaseAgeCountsGain: "time/single-node", 0, "time";
     Transfer::RestoreDoesNotAdvance: "time/single-node", 0, "time";
-    Core::UpdateDropsAttachment: "features/calm", 1, "features";
+    Core::UpdateDropsAttachment: "features/calm", 2, "features";
     Core::PutKeepsAttachment: "features/calm", 1, "features";
     Core::FieldSweepDropsAttachment: "features/calm", 3, "features";
     Transfer::BackupKeepsStickyKeys: "features/calm", 10, "features";
