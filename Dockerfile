@@ -1,7 +1,7 @@
 # Two images without a shell: `server`, the default, and `--target tools`. See docs/operating/deployment.md.
 # `--build-context programs=DIR` takes what `deploy/build DIR` has made, instead of building it here.
 
-FROM rust:1.90-bookworm AS build
+FROM rust:1.100-bookworm AS build
 ARG KV_COMMIT=unknown
 COPY . /source
 RUN /source/deploy/build /programs

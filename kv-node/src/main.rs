@@ -34,6 +34,9 @@ mod salvage;
 mod secrets;
 mod security;
 
+// A dependency only for the features that it selects.
+use kv_features as _;
+
 fn main() -> std::process::ExitCode {
     let result = commands::carry_out();
     observe::logging::finish();

@@ -4,8 +4,6 @@
 //! where nobody but the test sees them, and go with it. That needs root, `unshare`, `nsenter` and
 //! `mount` (Debian: util-linux, mount).
 
-#![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
-
 use std::fs::{self, File};
 use std::io::{BufRead as _, BufReader, ErrorKind, Write as _};
 use std::path::PathBuf;

@@ -1,8 +1,6 @@
 //! The tests with real processes, as one program: each further one would be linked after every
 //! edit, and would run only when the one before it has ended.
 
-#![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
-
 mod admin;
 mod bad_day;
 mod batches;

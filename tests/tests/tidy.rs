@@ -3,8 +3,6 @@
 //! They keep files readable and promises findable. Where a rule makes code worse, the rule is
 //! changed here, for all.
 
-#![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
-
 mod ci;
 mod drivers;
 mod layers;

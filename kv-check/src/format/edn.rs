@@ -118,12 +118,12 @@ impl<'t> Reader<'t> {
 
     /// Enters a list or vector, for a reader of its elements. Returns true if there is one.
     pub(super) fn enter(&mut self) -> bool {
-        self.take([b'[', b'('])
+        self.take(*b"[(")
     }
 
     /// Leaves the list or vector, if its end comes next. Returns true if it did.
     pub(super) fn leave(&mut self) -> bool {
-        self.take([b']', b')'])
+        self.take(*b"])")
     }
 
     /// The next value.

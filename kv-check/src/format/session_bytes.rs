@@ -182,7 +182,7 @@ fn cobra_log(
                 if !is_first {
                     writers.push(writer);
                 }
-                let value = Some(write).filter(|_| !is_first);
+                let value = (!is_first).then_some(write);
                 txn.accesses.push(Access { is_write: false, key, value });
             }
             (b'C', Some((number, _))) => {

@@ -197,7 +197,7 @@ impl<'p> Walk<'p> {
     /// The moves without open operations, those with the earliest completion last.
     pub(super) fn plain_moves(&self, state: &State, enabled: &[u32]) -> Vec<Move> {
         let mut moves = Vec::new();
-        let mut enabled = Ops::from_slice(enabled);
+        let mut enabled = Ops::from(enabled);
         self.twins.leave_out(self.problem, &mut enabled);
         for op in enabled {
             let ends = self.problem.op(op).actions().filter_map(|action| state.step(action));

@@ -47,7 +47,7 @@ impl Twins {
         if ops.iter().filter(|op| number(op) != ALONE).count() < 2 {
             return;
         }
-        let all = Ops::from_slice(ops);
+        let all = Ops::from(ops.as_slice());
         let is_earlier = |one: &u32, other: &u32| {
             number(one) == number(other)
                 && problem.op(*one).completed < problem.op(*other).completed

@@ -23,7 +23,7 @@
 use smallvec::SmallVec;
 
 /// Numbers of concurrent operations, which are usually few enough to need no allocation.
-pub(crate) type Ops = SmallVec<[u32; 12]>;
+pub(crate) type Ops = SmallVec<u32, 12>;
 
 /// Set of the answered operations that are linearized.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
@@ -55,7 +55,7 @@ impl Window {
 
     /// The set with `op` added, which must not be in it.
     pub(crate) fn with(&self, op: u32) -> Self {
-        let mut behind = Ops::from_slice(&self.behind);
+        let mut behind = Ops::from(self.behind.as_slice());
         if op >= self.frontier {
             behind.extend(self.frontier..op);
             return Self { frontier: op + 1, behind };

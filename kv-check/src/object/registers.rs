@@ -1,6 +1,6 @@
 //! Several registers that transactions read and write at once.
 
-use smallvec::{SmallVec, smallvec};
+use smallvec::SmallVec;
 
 use super::{Call, Object, PENDING};
 use crate::names::Names;
@@ -26,7 +26,7 @@ impl Access {
 /// The value of a register that holds nothing.
 pub(crate) const NIL: i64 = stale::ABSENT;
 
-type Values = SmallVec<[i64; 4]>;
+type Values = SmallVec<i64, 4>;
 
 /// A number of registers, which hold nothing at first.
 #[derive(Debug, Clone, Copy)]
@@ -38,11 +38,11 @@ impl Object for Registers {
     type Action = Vec<Access>;
 
     fn initial(&self) -> Values {
-        smallvec![NIL; self.0]
+        std::iter::repeat_n(NIL, self.0).collect()
     }
 
     fn step(&self, state: &Values, action: &Vec<Access>) -> Option<Values> {
-        let mut state = Values::from_slice(state);
+        let mut state = Values::from(state.as_slice());
         self.apply(&mut state, action).then_some(state)
     }
 

@@ -55,7 +55,7 @@ struct Search<'a, O: Object> {
     earliest: Vec<u32>,
     /// The sets of pending calls with which each window and state was entered. A fingerprint of 128 bits stands for
     /// those two, so no state is copied; the chance of a collision is below 2^-60 for any search that fits in memory.
-    entered: FxHashMap<u128, SmallVec<[Used; 1]>>,
+    entered: FxHashMap<u128, SmallVec<Used, 1>>,
     encoding: Encoding,
     /// The places of the calls that are taken.
     order: Vec<usize>,
@@ -189,7 +189,7 @@ impl<'a, O: Object> Search<'a, O> {
             let behind = window.behind().iter().map(|number| self.entry(*number).completed);
             let horizon = behind.fold(self.earliest[window.frontier() as usize], u32::min);
             let beyond = window.frontier()..self.completed_count;
-            let mut enabled = Ops::from_slice(window.behind());
+            let mut enabled = Ops::from(window.behind());
             enabled.extend(beyond.take_while(|number| self.entry(*number).invoked < horizon));
             let free = enabled
                 .iter()
@@ -260,7 +260,7 @@ impl<'a, O: Object> Search<'a, O> {
         }
         sets.retain(|known| !is_subset(used, known));
         sets.push(used.clone());
-        let bytes = 2 * size_of::<(u128, SmallVec<[Used; 1]>)>() + size_of_val(&**used);
+        let bytes = 2 * size_of::<(u128, SmallVec<Used, 1>)>() + size_of_val(&**used);
         self.steps.keep(bytes + self.frame_bytes(state));
         true
     }

@@ -82,7 +82,7 @@ impl Pasts {
             let past: Option<Version> = match *op {
                 TxnOp::Write(version) => {
                     pasts.writers.insert(version.0, (about.process, place));
-                    Some(version).filter(|_| name == MONOTONIC_WRITES)
+                    (name == MONOTONIC_WRITES).then_some(version)
                 }
                 TxnOp::Read(_, version) if name == WRITES_FOLLOW_READS => {
                     version.filter(|version| registers.is_written(*version))

@@ -47,8 +47,7 @@ pub(super) fn print(
     let (mut out, mut columns) = (BufWriter::new(out), vec![(0, Alignment::Left); names.len()]);
     let (mut page, mut count): (Option<Vec<Vec<Scalar>>>, u64) =
         (Some(rows.next_page()?.unwrap_or_default()), 0);
-    let mut header: Option<Vec<Scalar>> =
-        Some(header).filter(|_| runner.format != RowFormat::Jsonl);
+    let mut header: Option<Vec<Scalar>> = (runner.format != RowFormat::Jsonl).then_some(header);
     let members: Vec<String> = member_names(&names);
     while let Some(body) = page {
         count += body.len() as u64;

@@ -37,7 +37,7 @@ pub(super) struct Configurations {
     appended: Vec<(LogIndex, Configuration)>,
     /// The members of the current configuration if it is not joint and has no learners, and else none. Each step
     /// of a leader goes through them several times, and this copy lies within the group.
-    plain_voters: SmallVec<[NodeId; 4]>,
+    plain_voters: SmallVec<NodeId, 4>,
 }
 
 impl Configurations {
@@ -114,7 +114,7 @@ impl Configurations {
     }
 }
 
-fn plain_voters(configuration: &Configuration) -> SmallVec<[NodeId; 4]> {
+fn plain_voters(configuration: &Configuration) -> SmallVec<NodeId, 4> {
     let is_plain = !configuration.is_joint() && configuration.learners.is_empty();
     configuration.voters.iter().copied().filter(|_| is_plain).collect()
 }

@@ -34,7 +34,7 @@ pub(super) struct Log {
     /// First entry that no write to the store holds yet.
     unsaved_from: Option<LogIndex>,
     /// Writes on their way to the disk, with the first index of each.
-    in_flight: SmallVec<[(AppendId, LogIndex); 1]>,
+    in_flight: SmallVec<(AppendId, LogIndex), 1>,
 }
 
 impl Log {

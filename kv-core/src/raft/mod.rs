@@ -673,7 +673,7 @@ impl Group {
     }
 
     /// All other members.
-    fn peers(&self) -> SmallVec<[NodeId; 8]> {
+    fn peers(&self) -> SmallVec<NodeId, 8> {
         let me = self.config.me;
         match self.configurations.plain_voters() {
             Some(voters) => voters.iter().copied().filter(|voter| *voter != me).collect(),

@@ -62,7 +62,7 @@ pub(super) struct Progress {
     /// The `held_by_all` that the follower last told. May shrink, too.
     pub(super) held_by_all: LogIndex,
     /// Appends in flight, the oldest first.
-    pub(super) in_flight: SmallVec<[InFlight; 1]>,
+    pub(super) in_flight: SmallVec<InFlight, 1>,
     /// Bytes of their entries.
     in_flight_bytes: usize,
     /// The leader's last entry when it sent the latest append; 0 once an append is acknowledged.

@@ -9,7 +9,7 @@ use super::SortedMap;
 ///
 /// - The keys grow along the array.
 #[derive(Debug)]
-pub(crate) struct InlineMap<K, V>(SmallVec<[(K, V); 2]>);
+pub(crate) struct InlineMap<K, V>(SmallVec<(K, V), 2>);
 
 impl<K: Ord, V> InlineMap<K, V> {
     fn position(&self, key: &K) -> Option<usize> {

@@ -132,7 +132,7 @@ impl Listener {
     /// Accepts connections for ever.
     pub(crate) async fn run(self, listener: TcpListener) {
         let this = Arc::new(self);
-        for id in 0.. {
+        for id in 0..=u64::MAX {
             let (stream, from) = match listener.accept().await {
                 Ok(accepted) => accepted,
                 Err(error) => {

@@ -26,7 +26,7 @@ pub(super) fn name_match(certificate: &CertificateDer<'_>, name: &ServerName<'_>
     };
     let names = Certificate::from_der(certificate)
         .ok()
-        .and_then(|parsed| parsed.tbs_certificate.get::<SubjectAltName>().ok()?);
+        .and_then(|parsed| parsed.tbs_certificate().get_extension::<SubjectAltName>().ok()?);
     Some(if names.is_some_and(|(_, names)| names.0.iter().any(is_exact)) {
         Match::Exact
     } else {
@@ -36,14 +36,14 @@ pub(super) fn name_match(certificate: &CertificateDer<'_>, name: &ServerName<'_>
 
 /// The last second in which a certificate is valid, counted from 1970.
 pub(super) fn expiry(certificate: &CertificateDer<'_>) -> Option<u64> {
-    let validity = Certificate::from_der(certificate).ok()?.tbs_certificate.validity;
-    Some(validity.not_after.to_unix_duration().as_secs())
+    let parsed = Certificate::from_der(certificate).ok()?;
+    Some(parsed.tbs_certificate().validity().not_after.to_unix_duration().as_secs())
 }
 
 /// Returns whether a certificate's validity period has not begun.
 pub(super) fn is_premature(certificate: &CertificateDer<'_>) -> bool {
     Certificate::from_der(certificate).is_ok_and(|parsed| {
-        parsed.tbs_certificate.validity.not_before.to_unix_duration().as_secs()
+        parsed.tbs_certificate().validity().not_before.to_unix_duration().as_secs()
             > UnixTime::now().as_secs()
     })
 }
@@ -51,7 +51,7 @@ pub(super) fn is_premature(certificate: &CertificateDer<'_>) -> bool {
 /// The common names of the subject.
 pub(super) fn common_names(certificate: &CertificateDer<'_>) -> Vec<String> {
     let Ok(parsed) = Certificate::from_der(certificate) else { return Vec::new() };
-    let parts = parsed.tbs_certificate.subject.0.iter().flat_map(|part| part.0.iter());
+    let parts = parsed.tbs_certificate().subject().iter();
     parts
         .filter(|part| part.oid == COMMON_NAME)
         .map(|name| String::from_utf8_lossy(name.value.value()).into_owned())

@@ -35,7 +35,7 @@ impl Node for OwnNode {
         self.kill();
         let mut life = (self.begin)();
         let is_over = life.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_ready();
-        self.life = Some(life).filter(|_| !is_over);
+        self.life = (!is_over).then_some(life);
     }
 
     fn kill(&mut self) {

@@ -28,7 +28,7 @@ pub struct Reservation {
 impl Account {
     fn try_take(&self, bytes: usize) -> bool {
         let fitting = |used: usize| used.checked_add(bytes).filter(|sum| *sum <= self.bytes_max);
-        self.used.fetch_update(Relaxed, Relaxed, fitting).is_ok()
+        self.used.try_update(Relaxed, Relaxed, fitting).is_ok()
     }
 }
 

@@ -381,7 +381,7 @@ impl<W: Write> Writer<W> {
 
     fn write_block(&mut self, content: &impl Serialize) -> io::Result<()> {
         let content = codec::encode(content);
-        let stored = lz4_flex::compress(&content);
+        let stored = lz4_flex::block::compress(&content);
         let lengths = [stored.len(), content.len()].map(|length| (length as u32).to_le_bytes());
         self.checksum = checksum(self.checksum, lengths, &stored);
         self.out.write_all(&[lengths.as_flattened(), &self.checksum.to_le_bytes()].concat())?;
@@ -470,7 +470,7 @@ impl Reader {
         if self.checksum != u64::from_le_bytes(told) && !planted!(Mutant::BackupChecksumIgnored) {
             return Err(damage);
         }
-        let content = lz4_flex::decompress(&stored, content_bytes).ok();
+        let content = lz4_flex::block::decompress(&stored, content_bytes).ok();
         content.and_then(|content| codec::decode(&content).ok()).ok_or(damage)
     }
 

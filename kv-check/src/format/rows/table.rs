@@ -36,7 +36,7 @@ fn header_of(text: &str) -> &str {
 }
 
 fn delimiter_of(header: &str) -> u8 {
-    [b',', b';', b'\t'].into_iter().find(|byte| header.as_bytes().contains(byte)).unwrap_or(b',')
+    b",;\t".iter().copied().find(|byte| header.as_bytes().contains(byte)).unwrap_or(b',')
 }
 
 pub(super) fn is_json(text: &str) -> bool {

@@ -15,7 +15,7 @@ use core::time::Duration;
 
 use kv_types::id::{NodeId, Round, ShardId};
 use kv_types::wire::{Confirmation, Lead, PeerMessage};
-use smallvec::{SmallVec, smallvec};
+use smallvec::SmallVec;
 
 use super::silence;
 use crate::node::LinkState;
@@ -130,8 +130,8 @@ fn campaign_again(core: &mut Core) {
 }
 
 /// The fewest peers that can confirm all that waits, if the best are taken first.
-fn needed_peers(core: &Core, is_oracle_busy: bool) -> SmallVec<[NodeId; 8]> {
-    let mut needed: SmallVec<[NodeId; 8]> = smallvec![core.config.id];
+fn needed_peers(core: &Core, is_oracle_busy: bool) -> SmallVec<NodeId, 8> {
+    let mut needed: SmallVec<NodeId, 8> = SmallVec::from([core.config.id]);
     let of_batches = core.unconfirmed_for_batches().map(|(shard, _)| shard);
     let of_reads = core.reading.iter().copied().chain(of_batches);
     for shard in of_reads.chain(is_oracle_busy.then_some(ShardId::META)) {

@@ -333,7 +333,7 @@ impl Call {
 
 /// Counts an open stream as use of its token.
 async fn keep_alive(connection: &Connection, token: Option<String>) -> Infallible {
-    let Some(token) = token else { return pending().await };
+    let Some(token) = token else { pending::<!>().await };
     loop {
         sleep(tokens::RENEWAL_INTERVAL).await;
         _ = Box::pin(connection.check_token(&token)).await;

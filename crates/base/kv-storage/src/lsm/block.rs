@@ -295,7 +295,8 @@ impl BlockCursor {
 
 /// Number of bytes that two keys have in common at the start.
 pub(super) fn common_bytes(a: &[u8], b: &[u8]) -> usize {
-    let whole = a.chunks_exact(8).zip(b.chunks_exact(8)).take_while(|(a, b)| a == b).count();
+    let (a_words, b_words) = (a.as_chunks::<8>().0, b.as_chunks::<8>().0);
+    let whole = a_words.iter().zip(b_words).take_while(|(a, b)| a == b).count();
     let from = whole * 8;
     from + a[from..].iter().zip(&b[from..]).take_while(|(a, b)| a == b).count()
 }

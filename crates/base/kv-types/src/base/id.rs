@@ -28,7 +28,9 @@ macro_rules! number {
 
 number!(
     /// The ID of a node. IDs start at 1 and are never reused.
-    NodeId, u64, "n"
+    NodeId,
+    u64,
+    "n"
 );
 impl NodeId {
     /// A placeholder for a node that has not been assigned an ID yet.
@@ -37,19 +39,27 @@ impl NodeId {
 
 number!(
     /// The ID of a shard, which is one Raft group. 0 is the meta group; user shards are `1..=Q`.
-    ShardId, u32, "s"
+    ShardId,
+    u32,
+    "s"
 );
 number!(
     /// Version of one shard's placement in the cluster map; grows with every change of it.
-    Epoch, u64, "e"
+    Epoch,
+    u64,
+    "e"
 );
 number!(
     /// Raft leadership number.
-    Term, u64, ""
+    Term,
+    u64,
+    ""
 );
 number!(
     /// Position in a Raft log. The first entry has index 1; 0 stands before the log.
-    LogIndex, u64, ""
+    LogIndex,
+    u64,
+    ""
 );
 number!(
     /// A cluster timestamp. The commit timestamp of a write is also the version of the keys that it wrote.
@@ -57,37 +67,53 @@ number!(
     ///
     /// The upper 46 bits are Unix time in milliseconds, and the lower [`Timestamp::COUNTER_BITS`] bits are a
     /// logical counter. Ordering never depends on a clock: the timestamp oracle issues strictly increasing values.
-    Timestamp, u64, ""
+    Timestamp,
+    u64,
+    ""
 );
 number!(
     /// Number of a leadership confirmation of one node; grows with every round it starts.
-    Round, u64, "r"
+    Round,
+    u64,
+    "r"
 );
 number!(
     /// Number of an append handed to the store; appends become durable in this order.
-    AppendId, u64, "a"
+    AppendId,
+    u64,
+    "a"
 );
 number!(
     /// One client request waiting for its reply, numbered by the driver of a node.
-    RequestHandle, u64, "q"
+    RequestHandle,
+    u64,
+    "q"
 );
 number!(
     /// The ID of a keyspace, whose keys share a consistency model and a partition function. 0 is the default keyspace.
-    KeyspaceId, u32, "k"
+    KeyspaceId,
+    u32,
+    "k"
 );
 number!(
     /// One life of a node's process, as gossip counts them: grows with every restart, and whenever
     /// the node refutes what others say of it.
-    Generation, u64, "g"
+    Generation,
+    u64,
+    "g"
 );
 number!(
     /// Sign of life of one node; grows by one with every interval of gossip, in all generations of
     /// a process.
-    Heartbeat, u64, "h"
+    Heartbeat,
+    u64,
+    "h"
 );
 number!(
     /// Version of the record that a node publishes by gossip; grows with every change of it.
-    RecordVersion, u64, "v"
+    RecordVersion,
+    u64,
+    "v"
 );
 
 impl ShardId {

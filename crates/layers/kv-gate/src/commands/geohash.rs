@@ -53,7 +53,7 @@ impl Place {
             b"0123456789bcdefghjkmnpqrstuvwxyz"
                 [(interleave(column, row) >> (47 - 5 * at)) as usize & 31]
         };
-        (0..10).map(letter).chain([b'0']).map(char::from).collect()
+        (0..10).map(letter).chain(*b"0").map(char::from).collect()
     }
 
     /// The metres to another place, by the haversine formula.

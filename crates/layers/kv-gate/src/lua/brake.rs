@@ -61,7 +61,7 @@ impl Brake {
             self.until_micros.store(now + GRACE_MICROS, Relaxed);
         }
         let goes_on: bool = !self.is_stopped.load(Relaxed)
-            && self.looks_left.fetch_update(Relaxed, Relaxed, |left| left.checked_sub(1)).is_ok()
+            && self.looks_left.try_update(Relaxed, Relaxed, |left| left.checked_sub(1)).is_ok()
             && now <= self.until_micros.load(Relaxed);
         if goes_on { Ok(()) } else { Err(Abort::Time.into()) }
     }

@@ -31,7 +31,7 @@ pub(super) enum Json<'a> {
 }
 
 /// The steps of a path such as `$.a."b c"[0]`; none if it is no path.
-pub fn steps(path: &str) -> Option<SmallVec<[Step<'_>; 4]>> {
+pub fn steps(path: &str) -> Option<SmallVec<Step<'_>, 4>> {
     let (mut rest, mut steps) = (path.strip_prefix('$')?, SmallVec::new());
     while !rest.is_empty() {
         let step: Step<'_>;

@@ -21,7 +21,7 @@ pub(super) fn apply(
 ) -> Result<Option<Scalar>, ValueError> {
     use Function as F;
     let text_count: usize = if function == F::Substr { 1 } else { 3 };
-    let texts: SmallVec<[Bytes; 3]> = operands.iter().take(text_count).map(text_of).collect();
+    let texts: SmallVec<Bytes, 3> = operands.iter().take(text_count).map(text_of).collect();
     let count = |text: &[u8]| characters(text).count() as i64;
     let result: Bytes = match (function, &texts[..]) {
         (F::Like, [text, pattern, escape @ ..]) => {

@@ -11,7 +11,7 @@ pub fn majority(voter_count: usize) -> usize {
 
 /// The largest value that a majority has reached, given what each voter has reached.
 pub fn reached_by_majority<T: Ord + Copy>(reached: impl IntoIterator<Item = T>) -> Option<T> {
-    let mut reached: SmallVec<[T; 8]> = reached.into_iter().collect();
+    let mut reached: SmallVec<T, 8> = reached.into_iter().collect();
     sort_descending(&mut reached);
     reached.get(majority(reached.len()) - 1).copied()
 }
