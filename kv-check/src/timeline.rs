@@ -116,7 +116,7 @@ impl Timeline {
     pub(crate) fn of(history: &History) -> Self {
         let events = &history.events[history.invented() as usize..];
         let mut timeline = Self::default();
-        if events.windows(2).any(|pair| pair[1].time_ns.abs_diff(pair[0].time_ns) > 1) {
+        if events.array_windows().any(|[a, b]| b.time_ns.abs_diff(a.time_ns) > 1) {
             timeline.times = events.iter().map(|event| event.time_ns).collect();
         }
         for (position, event) in (0..).zip(events) {

@@ -99,7 +99,7 @@ pub(crate) fn sleep_until(deadline: Instant) -> Either<tokio::time::Sleep, Timer
 
 pub(crate) fn sleep(time: Duration) -> Either<tokio::time::Sleep, Timer> {
     /// Callers pass `Duration::MAX` for "forever", which no `Instant` can hold.
-    const TIME_MAX: Duration = Duration::from_secs(30 * 365 * 86_400);
+    const TIME_MAX: Duration = Duration::from_hours(30 * 365 * 24);
     sleep_until(Instant::now() + time.min(TIME_MAX))
 }
 

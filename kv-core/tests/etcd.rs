@@ -1,7 +1,6 @@
 //! The etcd API in the machine: its limits, malformed requests, and the rows that it leaves.
 
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 
 use bytes::Bytes;
 use kv_types::codec;
@@ -21,18 +20,13 @@ const HOUR_MS: u64 = 3_600_000;
 struct View(BTreeMap<Key, (Timestamp, Datum)>);
 
 impl ReadView for View {
-    type Error = Infallible;
+    type Error = !;
 
-    fn newest(&self, key: &Key, _: Timestamp) -> Result<Option<Newest>, Infallible> {
+    fn newest(&self, key: &Key, _: Timestamp) -> Result<Option<Newest>, !> {
         Ok(self.0.get(key).map(|(version, datum)| (*version, Some(datum.clone()))))
     }
 
-    fn page(
-        &self,
-        range: &KeyRange,
-        _: Timestamp,
-        limit: PageLimit,
-    ) -> Result<StoredPage, Infallible> {
+    fn page(&self, range: &KeyRange, _: Timestamp, limit: PageLimit) -> Result<StoredPage, !> {
         let mut rest =
             self.0.range(range.start.clone()..).take_while(|(key, _)| range.contains(key));
         let rows = rest

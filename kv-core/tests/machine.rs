@@ -1,7 +1,6 @@
 //! The stored form of a machine: it comes back as it was, and bytes that are none do no harm.
 
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 
 use kv_core::raft::Configuration;
 use kv_types::cluster::{ClusterRecord, Member, MemberState};
@@ -21,13 +20,13 @@ use proptest::prelude::*;
 struct View(BTreeMap<Key, Newest>);
 
 impl ReadView for View {
-    type Error = Infallible;
+    type Error = !;
 
-    fn newest(&self, key: &Key, at: Timestamp) -> Result<Option<Newest>, Infallible> {
+    fn newest(&self, key: &Key, at: Timestamp) -> Result<Option<Newest>, !> {
         Ok(self.0.get(key).filter(|(version, _)| *version <= at).cloned())
     }
 
-    fn page(&self, _: &KeyRange, _: Timestamp, _: PageLimit) -> Result<StoredPage, Infallible> {
+    fn page(&self, _: &KeyRange, _: Timestamp, _: PageLimit) -> Result<StoredPage, !> {
         unreachable!("no entry reads a range")
     }
 }

@@ -5,7 +5,6 @@
 //! late, more than once and out of order.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::convert::Infallible;
 
 use kv_core::raft::Configuration;
 use kv_types::cluster::{
@@ -22,13 +21,13 @@ use proptest::prelude::*;
 struct Nothing;
 
 impl ReadView for Nothing {
-    type Error = Infallible;
+    type Error = !;
 
-    fn newest(&self, _: &Key, _: Timestamp) -> Result<Option<Newest>, Infallible> {
+    fn newest(&self, _: &Key, _: Timestamp) -> Result<Option<Newest>, !> {
         Ok(None)
     }
 
-    fn page(&self, _: &KeyRange, _: Timestamp, _: PageLimit) -> Result<StoredPage, Infallible> {
+    fn page(&self, _: &KeyRange, _: Timestamp, _: PageLimit) -> Result<StoredPage, !> {
         unreachable!("no entry reads a range")
     }
 }

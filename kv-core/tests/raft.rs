@@ -91,7 +91,7 @@ fn every_snapshot_has_a_script_and_every_script_says_what_it_is_for() {
     };
     let scripts = names("scripts/raft", &|name| name.strip_suffix(".txt").map(String::from));
     let snapshots = names("snapshots", &|name| {
-        Some(name.strip_prefix("raft_scripts@")?.strip_suffix(".txt.snap")?.to_string())
+        Some(name.strip_circumfix("raft_scripts@", ".txt.snap")?.to_string())
     });
     for snapshot in snapshots {
         assert!(scripts.contains(&snapshot), "{snapshot} has a snapshot but no script");

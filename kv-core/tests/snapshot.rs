@@ -1,5 +1,7 @@
 //! Chunks of snapshots: what is sent comes back, and what was never sent does no harm.
 
+use std::assert_matches;
+
 use bytes::Bytes;
 use kv_types::codec;
 use kv_types::id::{LogId, ShardId, Timestamp};
@@ -140,17 +142,17 @@ fn sealed(bytes: &[u8]) -> SnapshotChunk {
 #[test]
 fn unknown_version_is_told_from_damage() {
     assert_eq!(sealed(&[2, 0]).open(&ID, 0), Err(ChunkRefusal::UnknownVersion(2)));
-    assert!(matches!(sealed(&[3, 2]).open(&ID, 0), Err(ChunkRefusal::Malformed(_))));
-    assert!(matches!(sealed(&[3]).open(&ID, 0), Err(ChunkRefusal::Malformed(_))));
-    assert!(matches!(
+    assert_matches!(sealed(&[3, 2]).open(&ID, 0), Err(ChunkRefusal::Malformed(_)));
+    assert_matches!(sealed(&[3]).open(&ID, 0), Err(ChunkRefusal::Malformed(_)));
+    assert_matches!(
         sealed(&[3, 1, 0, 0, 0, 0, 0, 0, 0]).open(&ID, 0),
         Err(ChunkRefusal::Malformed(_))
-    ));
+    );
     let from = [3, 1, 0, 0, 0, 0, 0, 0, 0, 0];
     let row = [&from[..], &[3, 0, 0, 0, 0, 0, 0, 0, b'k', b'e']].concat();
-    assert!(matches!(sealed(&row).open(&ID, 0), Err(ChunkRefusal::Malformed(_))));
+    assert_matches!(sealed(&row).open(&ID, 0), Err(ChunkRefusal::Malformed(_)));
     let row = [&from[..], &[0xff; 20]].concat();
-    assert!(matches!(sealed(&row).open(&ID, 0), Err(ChunkRefusal::Malformed(_))));
+    assert_matches!(sealed(&row).open(&ID, 0), Err(ChunkRefusal::Malformed(_)));
 }
 
 proptest! {

@@ -2,7 +2,6 @@
 //! effect twice, a commit behind an abort, or replicas that differ after the same log.
 
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 
 use kv_types::id::{LogId, RequestId, SessionId, ShardId, Timestamp};
 use kv_types::machine::{Command, Machine, ReadView, SESSIONS_PER_SHARD_MAX, StoredPage};
@@ -19,13 +18,13 @@ const ABORTED: TxnOutcome = TxnOutcome::Aborted;
 struct View(BTreeMap<Key, Newest>);
 
 impl ReadView for View {
-    type Error = Infallible;
+    type Error = !;
 
-    fn newest(&self, key: &Key, at: Timestamp) -> Result<Option<Newest>, Infallible> {
+    fn newest(&self, key: &Key, at: Timestamp) -> Result<Option<Newest>, !> {
         Ok(self.0.get(key).filter(|(version, _)| *version <= at).cloned())
     }
 
-    fn page(&self, _: &KeyRange, _: Timestamp, _: PageLimit) -> Result<StoredPage, Infallible> {
+    fn page(&self, _: &KeyRange, _: Timestamp, _: PageLimit) -> Result<StoredPage, !> {
         unreachable!("no entry reads a range")
     }
 }

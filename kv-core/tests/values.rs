@@ -2,7 +2,6 @@
 
 use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
-use std::convert::Infallible;
 
 use bytes::Bytes;
 use kv_types::id::{KeyspaceId, LogId, RequestId, SessionId, Timestamp};
@@ -26,15 +25,15 @@ use kv_types::values::{
 struct View(BTreeMap<Key, (Timestamp, Bytes)>, Cell<usize>);
 
 impl ReadView for View {
-    type Error = Infallible;
+    type Error = !;
 
-    fn newest(&self, key: &Key, _: Timestamp) -> Result<Option<Newest>, Infallible> {
+    fn newest(&self, key: &Key, _: Timestamp) -> Result<Option<Newest>, !> {
         self.1.update(|count| count + 1);
         Ok(self.0.get(key).map(|(version, stored)| (*version, decode_value(stored).unwrap())))
     }
 
     /// One row at a time, which no entry may notice.
-    fn page(&self, range: &KeyRange, _: Timestamp, _: PageLimit) -> Result<StoredPage, Infallible> {
+    fn page(&self, range: &KeyRange, _: Timestamp, _: PageLimit) -> Result<StoredPage, !> {
         let mut rows =
             self.0.range(range.start.clone()..).take_while(|(key, _)| range.contains(key));
         let row = rows

@@ -3,6 +3,7 @@
 //! What would go wrong: clients that do nothing, or are long gone, keep all others out, operators
 //! included, until the node is restarted; or making room costs somebody an answer.
 
+use std::assert_matches;
 use std::io::{Read as _, Write as _};
 use std::net::TcpListener;
 use std::thread;
@@ -55,7 +56,7 @@ fn quiet_clients_make_way_and_whoever_waits_for_an_answer_does_not() {
     });
     let mut youngest = connect();
     let Some(Frame::Reply(reply)) = waiting.next() else { panic!("whoever waits is answered") };
-    assert!(matches!(reply.body, ClientReply::Read(Some(_))));
+    assert_matches!(reply.body, ClientReply::Read(Some(_)));
     // The youngest is still there, the oldest had to go, and operators get in.
     youngest.status();
     assert_eq!(oldest.next(), None);

@@ -4,6 +4,7 @@
 //! repeats until its deadline and hears that the outcome is unknown; a peer takes the node for
 //! dead.
 
+use std::assert_matches;
 use std::io::{Read as _, Write as _};
 use std::net::TcpListener;
 use std::thread;
@@ -119,7 +120,7 @@ fn client_of_a_later_release_is_refused_at_once_and_stays_connected() {
         "{told}"
     );
     client.send(&seal(77, b"another kind of frame"));
-    assert!(matches!(client.next(), Some(Frame::Reply(ReplyFrame { correlation: 0, .. }))));
+    assert_matches!(client.next(), Some(Frame::Reply(ReplyFrame { correlation: 0, .. })));
     assert_eq!(client.status().node, NodeId(1), "the connection goes on");
 }
 

@@ -51,7 +51,7 @@ pub(super) fn read(text: &str, account: &mut Account) -> Recorded {
 fn forget_operations<A>(calls: &mut [Call<A>]) {
     let mut callers: Vec<_> = calls.iter().map(|call| call.caller).collect();
     callers.sort_unstable();
-    if callers.windows(2).all(|pair| pair[0] != pair[1]) {
+    if callers.array_windows().all(|[a, b]| a != b) {
         for call in calls {
             call.caller = Caller::default();
         }

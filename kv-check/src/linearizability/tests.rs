@@ -3,6 +3,8 @@
 //! Would go wrong without it: the breadth-first search only gets what the depth-first one could not
 //! decide, so a mistake in it would not show on small histories.
 
+use std::assert_matches;
+
 use super::breadth::BreadthFirst;
 use super::depth::DepthFirst;
 use super::moves::Walk;
@@ -35,7 +37,7 @@ fn what_would_keep_too_much_in_memory_is_given_up() {
         |walk: Walk<'_>| DepthFirst::new(walk).run(),
         |walk: Walk<'_>| BreadthFirst::new(walk).run(),
     ] {
-        assert!(matches!(search(walk(0)), Answer::Order(_)));
+        assert_matches!(search(walk(0)), Answer::Order(_));
         assert_eq!(search(walk(1 << 28)), Answer::Exhausted);
     }
 }

@@ -77,7 +77,7 @@ impl<'a> Pieces<'a> {
         }
         pieces.sort_unstable();
         let is_clear = pieces.first().is_none_or(|(piece, _)| !piece.is_empty())
-            && pieces.windows(2).all(|pair| !pair[1].0.starts_with(pair[0].0));
+            && pieces.array_windows().all(|[a, b]| !b.0.starts_with(a.0));
         is_clear.then_some(Self(pieces))
     }
 

@@ -4,6 +4,8 @@ mod collections;
 mod orders;
 mod shortcuts;
 
+use std::assert_matches;
+
 use super::*;
 use crate::budget::Options;
 use crate::decision::Decision;
@@ -445,7 +447,7 @@ fn a_stack_that_needs_more_steps_than_there_are_is_given_up() {
         lifo::decide(&calls, options.steps(0))
     };
     assert_eq!(decide(60), Some(Decision::Unknown));
-    assert!(matches!(decide(1_000), Some(Decision::Holds(_))));
+    assert_matches!(decide(1_000), Some(Decision::Holds(_)));
 }
 
 /// A register whose states are said to be large.
@@ -481,7 +483,7 @@ fn memory_is_bounded_and_what_has_no_choice_takes_none() {
     let call = |invoked, completed, action| Call::new(invoked, completed, action);
     let one_by_one: Vec<_> = (0..1_000).map(|at| call(2 * at, 2 * at + 1, (true, at))).collect();
     let options = Options::default();
-    assert!(matches!(search(&Large, &one_by_one, &options), Decision::Holds(_)));
+    assert_matches!(search(&Large, &one_by_one, &options), Decision::Holds(_));
     let mut beside: Vec<_> = (0..20).map(|at| call(at, 100 + at, (true, at))).collect();
     beside.push(call(200, 201, (false, 99)));
     assert_eq!(search(&Large, &beside, &options), Decision::Unknown);

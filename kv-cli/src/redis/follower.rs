@@ -107,7 +107,7 @@ fn follow(
     keys: &mut Keys,
     only_database: Option<u64>,
     shared: &Shared,
-) -> Result<std::convert::Infallible, Break> {
+) -> Result<!, Break> {
     let is_migrated = |database: u64| only_database.is_none_or(|only| only == database);
     loop {
         // A word that is cut is too long for a key either way.

@@ -182,7 +182,7 @@ impl Table {
 
 /// The bytes of a cell in the notation `$'...'`; none for any other cell.
 pub(super) fn unescape(cell: &str) -> Result<Option<Bytes>, String> {
-    let written: Option<&str> = cell.strip_prefix("$'").and_then(|rest| rest.strip_suffix('\''));
+    let written: Option<&str> = cell.strip_circumfix("$'", '\'');
     written.map(|written| Ok(notation::read(written)?.into())).transpose()
 }
 

@@ -94,7 +94,7 @@ impl NodeConfig {
             slack_bytes: 8 * 1024 * 1024,
             node_slack_bytes: 256 * 1024 * 1024,
             retention: Duration::from_secs(600),
-            time_step_max: Duration::from_secs(7 * 86_400),
+            time_step_max: Duration::from_hours(7 * 24),
             gossip: GossipConfig::default(),
             newest: FormatLevel::NEWEST,
             auto_upgrade: false,

@@ -266,7 +266,7 @@ impl Network {
         let id = NodeId(node);
         let others = self.running().filter(|(other, _)| *other != id);
         let states: Vec<_> = others.map(|(_, gossip)| gossip.state(id)).collect();
-        states.windows(2).all(|pair| pair[0] == pair[1]).then(|| states[0])
+        states.array_windows().all(|[a, b]| a == b).then(|| states[0])
     }
 
     /// Whether every running node holds every running node for alive.

@@ -2,6 +2,7 @@
 //!
 //! What would go wrong: followers that are left out, or stay behind for good.
 
+use std::assert_matches;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -123,7 +124,7 @@ fn a_read_or_a_leadership_ends_the_wait_of_entries() {
         ClientRequest::ReadReplica { shard: shard(), epoch: Epoch(1), key: key_of_shard(), level };
     let handle = cluster.ask(follower, read);
     cluster.run(millis(1));
-    assert!(matches!(cluster.replies.get(&handle), Some(ClientReply::ReplicaRead { .. })));
+    assert_matches!(cluster.replies.get(&handle), Some(ClientReply::ReplicaRead { .. }));
     assert_eq!(lag(&cluster, leader, follower), 0);
     let (mut cluster, _, follower) = with_busy_follower("2");
     let before = cluster.applied(follower, shard());

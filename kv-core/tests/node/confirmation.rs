@@ -3,6 +3,7 @@
 //! What would go wrong: a caller acts on what a deposed leader has told it, through a commit without writes or
 //! through an error.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use kv_router::{Answer, Call, CallError, TxnHandle, TxnOp, TxnOptions};
@@ -42,7 +43,7 @@ fn reads_need_no_other_node_but_each_kind_of_end_does() {
         cluster.loses = Box::new(|_, message| matches!(message, PeerMessage::Confirmed(_)));
         let txn = begin_deferring(&mut cluster);
         let read = cluster.start_step(txn, TxnOp::Get { key: keys[0].clone() });
-        assert!(matches!(cluster.done.remove(&read), Some(Ok(Answer::Got(Some(_))))));
+        assert_matches!(cluster.done.remove(&read), Some(Ok(Answer::Got(Some(_)))));
         let call = cluster.start_step(txn, end.clone());
         cluster.run(Duration::from_millis(50));
         assert_eq!(cluster.done.get(&call), None, "{end:?}");

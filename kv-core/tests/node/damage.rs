@@ -1,5 +1,6 @@
 //! Nodes whose stored data is damaged: silent to their peers, honest to their clients.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use kv_core::node::{Arrival, Event};
@@ -54,10 +55,8 @@ fn node_that_starts_with_damaged_data_takes_part_in_nothing_and_the_others_serve
     assert!(cluster.call(put_of_shard("1")).is_ok());
     check_suspect(&mut cluster, node);
     assert!(cluster.leader(SHARD).is_some_and(|leader| leader != node));
-    assert!(matches!(
-        cluster.call(Call::Get { key: key_of_shard() }),
-        Ok(Answer::Got(Some(found))) if found.value == Value::string("1")
-    ));
+    assert_matches!(cluster.call(Call::Get { key: key_of_shard() }),
+        Ok(Answer::Got(Some(found))) if found.value == Value::string("1"));
 }
 
 /// A leader with requests in every stage: handed to the store, waiting for a majority, waiting for

@@ -4,6 +4,7 @@
 //! round in circles while leaders change; a change of members whose answer is lost is told as if
 //! nothing had happened; an answer to an earlier process ends another client's wait.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use kv_core::node::Arrival;
@@ -102,7 +103,7 @@ fn what_was_sent_on_is_not_sent_on_again() {
         panic!("it is answered and nothing else: {sent:?}");
     };
     assert_eq!((*from, *to), (other, one));
-    assert!(matches!(body, ClientReply::Refused(Refusal::NotLeader { hint: Some(_), .. })));
+    assert_matches!(body, ClientReply::Refused(Refusal::NotLeader { hint: Some(_), .. }));
 }
 
 #[test]

@@ -1,5 +1,6 @@
 //! Many groups on a node: those with nothing to do cost nothing, and wake up when they must.
 
+use std::assert_matches;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -114,13 +115,11 @@ fn idle_shard_wakes_up_for_a_write_and_for_a_read() {
     let (mut cluster, leader, _) = idle();
     let handle = cluster.ask(leader, read_of_shard());
     cluster.run(Duration::from_millis(5));
-    assert!(
-        matches!(&cluster.replies[&handle], ClientReply::Read(Some(found)) if found.value == Value::string("1"))
-    );
+    assert_matches!(&cluster.replies[&handle], ClientReply::Read(Some(found)) if found.value == Value::string("1"));
     cluster.run(LONG);
     assert!(cluster.call(put_of_shard("2")).is_ok());
     let got = cluster.call(Call::Get { key: key_of_shard() });
-    assert!(matches!(got, Ok(Answer::Got(Some(found))) if found.value == Value::string("2")));
+    assert_matches!(got, Ok(Answer::Got(Some(found))) if found.value == Value::string("2"));
 }
 
 #[test]

@@ -4,6 +4,7 @@
 //! been seen; a write gets a timestamp that was asked for before it came, and is ordered before what
 //! its client has already read; a cut link stalls a node for good.
 
+use std::assert_matches;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -191,7 +192,7 @@ fn timestamp_of_an_earlier_term_is_not_used() {
         .find(|(from, _, _)| *from == meta)
         .expect("it answers in vain");
     hand_over(&mut cluster, leader, rest);
-    assert!(matches!(cluster.replies.pop_first(), Some((_, ClientReply::Refused(_)))));
+    assert_matches!(cluster.replies.pop_first(), Some((_, ClientReply::Refused(_))));
     cluster.replies.clear();
     cluster.ask(rest, write_of_shard(2));
     cluster.run(Duration::from_millis(2));

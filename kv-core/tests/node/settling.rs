@@ -3,6 +3,7 @@
 //! What would go wrong: the client hears that nobody knows, or that nothing was changed, and the write
 //! takes effect when the lock is free.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use kv_router::{Answer, Call, CallError, Router, RouterConfig, TxnOp};
@@ -78,6 +79,6 @@ fn write_that_gets_its_lock_in_time_is_done() {
     assert!(cluster.done.is_empty());
     assert_eq!(cluster.step(holder, TxnOp::Rollback), Ok(Answer::RolledBack));
     cluster.run(Duration::from_millis(1_200));
-    assert!(matches!(cluster.done.remove(&id), Some(Ok(Answer::Written(_)))));
+    assert_matches!(cluster.done.remove(&id), Some(Ok(Answer::Written(_))));
     assert_eq!(cluster.get(&keys[0]).as_deref(), Some("next"));
 }

@@ -1,5 +1,6 @@
 //! Full disks, and logs that are released.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use kv_core::node::{Arrival, Event, NodeConfig};
@@ -51,7 +52,7 @@ fn full_leader_takes_only_what_makes_room_until_there_is_some() {
     assert_eq!(cluster.call(put_of_shard("2")), no_space(leader));
     assert_eq!(cluster.call(cas()), no_space(leader));
     let read = cluster.call(Call::Get { key: key_of_shard() });
-    assert!(matches!(&read, Ok(Answer::Got(Some(found))) if found.value == Value::string("1")));
+    assert_matches!(&read, Ok(Answer::Got(Some(found))) if found.value == Value::string("1"));
     let deleted = Ok(Answer::Written(WriteResult::Delete { existed: true }));
     assert_eq!(cluster.call(delete()), deleted);
     assert_eq!(cluster.leader(SHARD), Some(leader), "it still leads");
@@ -153,10 +154,10 @@ fn flushed_logs_are_released_and_all_restart_from_what_was_flushed() {
         cluster.start(*id);
     }
     let read = cluster.call(Call::Get { key: key_of_shard() });
-    assert!(matches!(&read, Ok(Answer::Got(Some(found))) if found.value == Value::string("2")));
+    assert_matches!(&read, Ok(Answer::Got(Some(found))) if found.value == Value::string("2"));
     cluster.run(Duration::from_secs(1));
     let after: Vec<_> = ids.iter().map(|id| cluster.state_hash(*id, SHARD)).collect();
-    assert!(after.windows(2).all(|pair| pair[0] == pair[1]), "{after:?}");
+    assert!(after.array_windows().all(|[a, b]| a == b), "{after:?}");
     assert_ne!(hashes[0], after[0], "a new term has a no-op");
 }
 

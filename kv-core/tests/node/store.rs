@@ -1,7 +1,6 @@
 //! The stores of nodes in memory: vectors and maps, which keep what a restart keeps.
 
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 
 use kv_types::cluster::Identity;
 use kv_types::id::{LogId, LogIndex, ShardId, Timestamp};
@@ -19,20 +18,15 @@ use kv_types::values::Datum;
 pub(crate) struct View(BTreeMap<Key, BTreeMap<Timestamp, Option<Datum>>>);
 
 impl ReadView for View {
-    type Error = Infallible;
+    type Error = !;
 
-    fn newest(&self, key: &Key, at: Timestamp) -> Result<Option<Newest>, Infallible> {
+    fn newest(&self, key: &Key, at: Timestamp) -> Result<Option<Newest>, !> {
         let versions = self.0.get(key);
         let newest = versions.and_then(|versions| versions.range(..=at).next_back());
         Ok(newest.map(|(version, value)| (*version, value.clone())))
     }
 
-    fn page(
-        &self,
-        range: &KeyRange,
-        at: Timestamp,
-        limit: PageLimit,
-    ) -> Result<StoredPage, Infallible> {
+    fn page(&self, range: &KeyRange, at: Timestamp, limit: PageLimit) -> Result<StoredPage, !> {
         let mut page = StoredPage::default();
         let mut bytes = 0;
         let keys = self.0.range(range.start.clone()..).map(|(key, _)| key);

@@ -4,6 +4,7 @@
 //! lock is given out over what is prepared; a crash leaves something locked for good; a deadlock
 //! lasts, or somebody is aborted without one.
 
+use std::assert_matches;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -174,7 +175,7 @@ fn locked_key_is_not_written_and_not_locked_by_others() {
     cluster.put(second, &keys[0], "second");
     assert_committed(cluster.commit(second));
     cluster.run(Duration::from_millis(1_500));
-    assert!(matches!(cluster.done.remove(&put), Some(Ok(Answer::Written(_)))));
+    assert_matches!(cluster.done.remove(&put), Some(Ok(Answer::Written(_))));
     assert_eq!(cluster.get(&keys[0]).as_deref(), Some("alone"), "the order of asking");
 }
 
@@ -546,10 +547,7 @@ fn wait_of_which_the_coordinator_knows_nothing_is_in_no_deadlock() {
     let held = cluster.ask(leaders[1], lock(&keys[1], None));
     let other = cluster.begin(1);
     cluster.lock(other, &keys[0]).expect("it is free");
-    assert!(matches!(
-        cluster.replies.remove(&held),
-        Some(ClientReply::Txn(TxnReply::Locked { .. }))
-    ));
+    assert_matches!(cluster.replies.remove(&held), Some(ClientReply::Txn(TxnReply::Locked { .. })));
     let copy = cluster.ask(leaders[0], lock(&keys[0], None));
     let waits = cluster.start_step(other, TxnOp::GetForUpdate { key: keys[1].clone() });
     cluster.run(Duration::from_millis(1_500));

@@ -6,7 +6,7 @@ use kv_storage::scrub::{self, Scrubbed};
 use kv_types::storage::{StorageDamage, StorageReply};
 
 /// Waiting time when no part is due.
-const FOR_EVER: Duration = Duration::from_secs(24 * 60 * 60);
+const FOR_EVER: Duration = Duration::from_hours(24);
 
 /// The pace of one thread.
 ///

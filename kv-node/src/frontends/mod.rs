@@ -8,7 +8,6 @@ mod http;
 mod redis;
 mod unready;
 
-use std::convert::Infallible;
 use std::net::{SocketAddr, TcpListener};
 use std::sync::Arc;
 use std::sync::atomic::AtomicI64;
@@ -92,10 +91,7 @@ impl Frontends {
     ///
     /// # Errors
     /// [`NodeError::System`]. *Nothing was changed.*
-    pub(crate) fn reject_all(
-        &self,
-        security: &Arc<Security>,
-    ) -> Result<JoinSet<Infallible>, NodeError> {
+    pub(crate) fn reject_all(&self, security: &Arc<Security>) -> Result<JoinSet<!>, NodeError> {
         let mut tasks = JoinSet::new();
         for (listener, port) in
             [(&self.redis, Port::Redis), (&self.http, Port::Http), (&self.etcd, Port::Etcd)]
@@ -225,7 +221,7 @@ impl Frontend {
     async fn until_ready(&self, listener: &tokio::net::TcpListener, port: Port) -> Arc<Access> {
         tokio::select! {
             access = self.security.known_access() => access,
-            never = unready::reject(listener, port, &self.security) => match never {},
+            never = unready::reject(listener, port, &self.security) => never,
         }
     }
 

@@ -1,6 +1,5 @@
 //! The response of a frontend while its node has not joined a cluster, or does not know the users yet.
 
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -25,11 +24,7 @@ const CONNECTIONS_MAX: usize = 128;
 const REASON: &str = "this node has not joined its cluster yet; retry, or use another node";
 
 /// Rejects all clients until the future is dropped.
-pub(super) async fn reject(
-    listener: &TcpListener,
-    port: Port,
-    security: &Arc<Security>,
-) -> Infallible {
+pub(super) async fn reject(listener: &TcpListener, port: Port, security: &Arc<Security>) -> ! {
     sleep(GRACE).await;
     let slots = Arc::new(Semaphore::new(CONNECTIONS_MAX));
     loop {

@@ -6,7 +6,7 @@ use kv_core::node::Start;
 use kv_types::time::Instant;
 
 /// A day.
-pub(crate) const DAY: Duration = Duration::from_secs(24 * 60 * 60);
+pub(crate) const DAY: Duration = Duration::from_hours(24);
 
 /// The core's clock: time since the process started the node.
 #[derive(Clone, Copy, Debug)]

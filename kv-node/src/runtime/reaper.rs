@@ -49,8 +49,8 @@ async fn reap(own: &Address, security: &Security, duty: &watch::Receiver<Duty>) 
             linked.borrow().as_ref().is_none_or(|ids| ids.contains(&id.number.cast_signed()))
         };
         tokio::select! {
-            never = leases.reap_with(is_removed, is_shared, is_purged) => match never {},
-            never = kv_etcd::keep_converting_leases(&leases, etcd_keyspaces, on_linked) => match never {},
+            never = leases.reap_with(is_removed, is_shared, is_purged) => never,
+            never = kv_etcd::keep_converting_leases(&leases, etcd_keyspaces, on_linked) => never,
         }
     }
     tokio::time::sleep(std::time::Duration::from_secs(1)).await;

@@ -22,7 +22,7 @@ use crate::observe::log_file::{LogFile, Rotation};
 
 const ROTATION: Rotation = Rotation {
     bytes_max: 16 * 1024 * 1024,
-    age_max: Duration::from_secs(30 * 86_400),
+    age_max: Duration::from_hours(30 * 24),
     kept_count: 12,
 };
 const REFUSALS_PER_SECOND: u32 = 50;

@@ -227,8 +227,8 @@ impl Cluster {
 
     /// Delivers the frames whose time has come.
     fn deliver(&mut self) -> anyhow::Result<()> {
-        while self.network.front().is_some_and(|packet| packet.at <= self.now)
-            && let Some(Packet { from, to, bytes, .. }) = self.network.pop_front()
+        while let Some(Packet { from, to, bytes, .. }) =
+            self.network.pop_front_if(|packet| packet.at <= self.now)
         {
             self.frame_counts[usize::try_from(to)?] += 1;
             self.byte_count += bytes.len();

@@ -1,3 +1,5 @@
+use std::assert_matches;
+
 use super::*;
 
 fn view() -> View {
@@ -74,7 +76,7 @@ fn a_sync_fails_where_one_is_under_way() {
     let spec = FaultSpec::FailedSync { interval: 1_000, downtime: 100 };
     for strike in strikes(&spec) {
         assert_eq!(strike.begin, [Action::FailSync(3)], "the first one that stops leads");
-        assert!(matches!(strike.later[0].1[..], [Action::Restart(3), Action::Tell(_)]));
+        assert_matches!(strike.later[0].1[..], [Action::Restart(3), Action::Tell(_)]);
     }
     let idle = View { writing: vec![false; 5], ..view() };
     assert!(nemesis(spec).wake(&idle).0.is_none());
@@ -166,7 +168,7 @@ fn a_swizzle_takes_whole_servers_one_by_one_and_gives_them_back_in_another_order
         gone.sort_unstable();
         back.sort_unstable();
         assert_eq!(gone, back);
-        assert!(strike.later.windows(2).all(|pair| pair[0].0 + 50 <= pair[1].0), "{strike:?}");
+        assert!(strike.later.array_windows().all(|[a, b]| a.0 + 50 <= b.0), "{strike:?}");
     }
     assert!(is_reordered);
 }

@@ -1,5 +1,6 @@
 //! From the last data directory to a new cluster, by the commands of the manual.
 
+use std::assert_matches;
 use std::fs::{self, File};
 use std::os::unix::fs::PermissionsExt as _;
 
@@ -81,7 +82,7 @@ fn prepare(cluster: &Cluster, [key, anchor_key]: [&'static str; 2], commits: boo
             participants: Vec::new(),
             min_commit,
         };
-        assert!(matches!(step(anchor, commit), ClientReply::Txn(TxnReply::Committed { .. })));
+        assert_matches!(step(anchor, commit), ClientReply::Txn(TxnReply::Committed { .. }));
     }
 }
 

@@ -1,5 +1,7 @@
 //! Commands and values as large as programs make them, and the figures that monitors read.
 
+use std::assert_matches;
+
 use kv_gate::Reply;
 use kv_tests::cluster::Cluster;
 use kv_tests::redis::{Connection, words};
@@ -56,10 +58,7 @@ fn whole_collections_are_read_renamed_and_removed() {
         ("ZADD z", 2, "ZRANGE z 0 -1", 1),
     ] {
         for first in (0..count).step_by(20_000) {
-            assert!(matches!(
-                client.call(&spread(fill, first..first + 20_000, each)),
-                Reply::Int(_)
-            ));
+            assert_matches!(client.call(&spread(fill, first..first + 20_000, each)), Reply::Int(_));
         }
         let mut numbers: Vec<usize> =
             client.say(read).split(' ').map(|it| it.parse().unwrap()).collect();

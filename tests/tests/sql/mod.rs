@@ -6,6 +6,7 @@ mod keyspaces;
 mod sqlite;
 mod statements;
 
+use std::assert_matches;
 use std::collections::BTreeMap;
 use std::fs;
 use std::time::Duration;
@@ -174,10 +175,10 @@ fn plans_use_keys_and_indexes_and_outlast_them() {
     let rows: Vec<BTreeMap<String, u8>> =
         sql.query("SELECT age FROM users WHERE age = ?", &[17.into()]).unwrap().typed().unwrap();
     assert_eq!(rows, [BTreeMap::from([("age".to_owned(), 17)])]);
-    assert!(matches!(
+    assert_matches!(
         sql.query("SELECT age FROM users", &[]).unwrap().typed::<u8>(),
         Err(Error::Row(_))
-    ));
+    );
     client.sql().query("DROP TABLE users", &[]).unwrap();
     refused(&mut sql, "SELECT 1 FROM users", "no table 'users'");
 }

@@ -1,5 +1,6 @@
 //! The Rust examples of the guides. `manual/guide.rs` runs their shell examples.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use kv_client::values::{End, ErrorKind, Plan, Span, Ttl};
@@ -61,7 +62,7 @@ async fn the_programs_of_the_page_run() -> Result<(), ClientError> {
     client.create_keyspace("cache", &[Setting::DefaultTtlMs(Some(60_000))]).await?;
     let cache = client.keyspace("cache").await?;
     cache.put("page", "<html>").await?;
-    assert!(matches!(cache.key("page").ttl().await?, Ttl::Left(_)));
+    assert_matches!(cache.key("page").ttl().await?, Ttl::Left(_));
 
     client.create_keyspace("carts", &[Setting::Replicas(Some(3)), Setting::Siblings]).await?;
     let carts = client.keyspace("carts").await?;

@@ -6,6 +6,7 @@ mod cuts;
 mod eventual;
 mod guide;
 
+use std::assert_matches;
 use std::fmt::Debug;
 use std::time::Duration;
 
@@ -105,7 +106,7 @@ fn keyspaces_keep_apart_and_follow_their_settings_over_restarts() {
     }
 
     let [a, b] = ["a", "b"].map(|name| client.keyspace(name).unwrap());
-    assert!(matches!(a.key("k").ttl().unwrap(), Ttl::Left(_)));
+    assert_matches!(a.key("k").ttl().unwrap(), Ttl::Left(_));
     fails(a.put("large", vec![0; 10_000]), ErrorKind::KeyspaceFull);
     (0..12).for_each(|number| _ = a.put(format!("f{number}"), vec![0; 1_000]));
     let grow = || a.string("k").append("0");

@@ -70,7 +70,7 @@ fn split(address: &str) -> Result<(&str, &str), String> {
     let Some((host, port)) = address.rsplit_once(':').filter(|_| !address.ends_with(']')) else {
         return Err(format!("the port is missing; add one, as in {address}:7101"));
     };
-    if let Some(inner) = host.strip_prefix('[').and_then(|host| host.strip_suffix(']')) {
+    if let Some(inner) = host.strip_circumfix('[', ']') {
         // A zone may follow the address.
         let (ip, _) = inner.split_once('%').unwrap_or((inner, ""));
         return match ip.parse::<Ipv6Addr>() {

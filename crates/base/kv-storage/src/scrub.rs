@@ -61,7 +61,7 @@ pub fn cycle_position(now: Duration, period: Duration) -> u64 {
 mod tests {
     use super::*;
 
-    const DAY: Duration = Duration::from_secs(24 * 60 * 60);
+    const DAY: Duration = Duration::from_hours(24);
 
     /// Duration of a cycle over a store of this size.
     fn cycle(bytes_total: u64) -> Duration {

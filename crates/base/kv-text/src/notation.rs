@@ -141,7 +141,7 @@ mod tests {
         for bytes in [&all[..], b"a\xff1", b"\x001", b"$'x'", b"\x1b[2J"] {
             let shown = shown(bytes);
             assert!(!shown.contains(is_hidden), "{shown}");
-            let inner = shown.strip_prefix("$'").and_then(|rest| rest.strip_suffix('\''));
+            let inner = shown.strip_circumfix("$'", '\'');
             assert_eq!(read(inner.unwrap()).as_deref(), Ok(bytes), "{shown}");
         }
         assert_eq!(shown(b"it's\n\x1b[0m\xff"), r"$'it\'s\n\x1b[0m\xff'");

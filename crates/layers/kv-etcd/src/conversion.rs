@@ -10,7 +10,6 @@
 //! Every step can be repeated after a crash, and by several nodes at once, however late it arrives.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::convert::Infallible;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -77,7 +76,7 @@ pub async fn keep_converting_leases<S: Store + 'static>(
     leases: &Leases<S>,
     keyspaces: impl Fn() -> Vec<KeyspaceId>,
     on_linked: impl Fn(BTreeSet<i64>),
-) -> Infallible {
+) -> ! {
     loop {
         leases.store.sleep(INTERVAL).await;
         let (mut linked, mut is_in_doubt): (BTreeSet<i64>, bool) = (BTreeSet::new(), false);

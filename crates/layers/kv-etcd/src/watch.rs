@@ -5,7 +5,6 @@
 //! new events costs nothing, and never falls behind.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -84,7 +83,7 @@ struct Stream<'a, S, P> {
 
 impl<S: Store + 'static> Session<S> {
     /// `Watch.Watch`.
-    pub async fn watch(&self, hub: &Hub<S>, peer: &mut impl Peer) -> Result<Infallible> {
+    pub async fn watch(&self, hub: &Hub<S>, peer: &mut impl Peer) -> Result<!> {
         let (watches, next_id, target, behind, wanted_progress, notify_at) = Default::default();
         let subscription: Subscription<'_, S> = hub.subscribe();
         let mut stream = Stream {

@@ -37,7 +37,7 @@ pub const LEASE_KEYS_MAX: usize = 2_048;
 pub const LEASED_KEY_BYTES_MAX: usize = 1_024;
 /// The lifetimes of a lease. A shorter one would end during an election.
 const LIFETIMES: std::ops::RangeInclusive<Duration> =
-    Duration::from_secs(1)..=Duration::from_secs(365 * 86_400);
+    Duration::from_secs(1)..=Duration::from_hours(365 * 24);
 /// The time for which an aborted transaction is run again.
 const ATTEMPTS_TIME: Duration = Duration::from_secs(10);
 /// The reads of versions that are under way at a time.

@@ -9,7 +9,6 @@
 //! can be blocked by another client's transaction.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::convert::Infallible;
 use std::future::poll_fn;
 use std::pin::Pin;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -174,7 +173,7 @@ async fn next_finished<F: Future>(running: &mut Vec<Pin<Box<F>>>) -> F::Output {
 
 impl<S: Store + 'static> Leases<S> {
     /// Expires leases until the future is dropped. The store needs all permissions.
-    pub async fn reap(&self) -> Infallible {
+    pub async fn reap(&self) -> ! {
         self.reap_with(|_| false, |_| false, |_| false).await
     }
 
@@ -186,7 +185,7 @@ impl<S: Store + 'static> Leases<S> {
         is_removed: impl Fn(UserId) -> bool,
         is_shared: impl Fn(LeaseId) -> bool,
         is_purged: impl Fn(KeyspaceId) -> bool,
-    ) -> Infallible {
+    ) -> ! {
         let schedule = Mutex::<Schedule>::default();
         let watching = async {
             loop {
@@ -211,7 +210,7 @@ impl<S: Store + 'static> Leases<S> {
         schedule: &Mutex<Schedule>,
         is_removed: &impl Fn(UserId) -> bool,
         is_shared: &impl Fn(LeaseId) -> bool,
-    ) -> Result<Infallible, S::Error> {
+    ) -> Result<!, S::Error> {
         let began: Timestamp = catalog::timestamp(&self.store).await?;
         let time: ClusterTime = catalog::time(&self.store).await?;
         let subject = Subject::prefix(lease::LEASES);
@@ -243,7 +242,7 @@ impl<S: Store + 'static> Leases<S> {
         }
     }
 
-    async fn expire_leases(&self, schedule: &Mutex<Schedule>) -> Infallible {
+    async fn expire_leases(&self, schedule: &Mutex<Schedule>) -> ! {
         let mut running = Vec::new();
         loop {
             let now: Instant = self.store.now();

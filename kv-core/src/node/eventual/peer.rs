@@ -14,7 +14,7 @@ use kv_types::time::Instant;
 const SILENCE: Duration = Duration::from_millis(1_500);
 /// Limits on the hints for one host. A pass finds the keys that they leave out.
 const HINT_BYTES_MAX: usize = 32 * 1024 * 1024;
-const HINT_AGE_MAX: Duration = Duration::from_secs(3 * 3_600);
+const HINT_AGE_MAX: Duration = Duration::from_hours(3);
 
 /// Another host.
 #[derive(Debug, Default)]

@@ -475,7 +475,7 @@ impl Eventual {
         let horizon = self.progress.horizon;
         let decode = |bytes: &Bytes| Cell::decode(bytes, horizon).unwrap_or_default();
         let mut all = cells.first().map(decode).unwrap_or_default();
-        if cells.windows(2).all(|pair| pair[0] == pair[1]) {
+        if cells.array_windows().all(|[a, b]| a == b) {
             return all;
         }
         mark!(ReadRepaired);

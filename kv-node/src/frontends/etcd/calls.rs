@@ -1,6 +1,5 @@
 //! The methods of the API, by their gRPC names and JSON paths.
 
-use std::convert::Infallible;
 use std::future::pending;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -314,7 +313,7 @@ impl Call {
                 () = sender.closed() => return,
                 status = server.unavailable() => Err(status),
                 result = metadata.limit(stream.run()) => result,
-                never = keep_alive(&connection, token) => match never {},
+                never = keep_alive(&connection, token) => never,
             };
             if let Err(status) = result.map_err(|status| metadata.status(status)) {
                 if status == Status::NO_QUORUM {
@@ -332,7 +331,7 @@ impl Call {
 }
 
 /// Counts an open stream as use of its token.
-async fn keep_alive(connection: &Connection, token: Option<String>) -> Infallible {
+async fn keep_alive(connection: &Connection, token: Option<String>) -> ! {
     let Some(token) = token else { pending::<!>().await };
     loop {
         sleep(tokens::RENEWAL_INTERVAL).await;

@@ -1,6 +1,5 @@
 //! A client's connection, and the users of its requests.
 
-use std::convert::Infallible;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -62,7 +61,7 @@ pub(super) async fn serve(server: Arc<Server>, socket: TcpStream, origin: Origin
     let this = Arc::new(Connection { server, unsent: Arc::default(), client, origin, visitor });
     let service = service_fn(|request| {
         let response = Box::pin(calls::respond(Arc::clone(&this), request));
-        async { Ok::<_, Infallible>(response.await) }
+        async { Ok::<_, !>(response.await) }
     });
     let io = TokioIo::new(&mut stream);
     if is_http2 {

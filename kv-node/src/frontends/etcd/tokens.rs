@@ -25,7 +25,7 @@ const PREFIX: &str = "kvt_etcd_";
 /// How often a node extends a token that is in use, and issues a new one for the same login.
 pub(super) const RENEWAL_INTERVAL: Duration = Duration::from_secs(3_600);
 /// The lifetime of a record: a day after the last use, which may have been just before a renewal was due.
-const TTL: Duration = Duration::from_secs(25 * 3_600);
+const TTL: Duration = Duration::from_hours(25);
 /// For how long a write that conflicts with the same one of another node is retried.
 const WRITE_TIME: Duration = Duration::from_secs(3);
 /// The pause after a renewal that has failed.

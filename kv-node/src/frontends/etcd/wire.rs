@@ -1,6 +1,5 @@
 //! Messages in the bodies of requests and responses, as gRPC or as JSON.
 
-use std::convert::Infallible;
 use std::future::poll_fn;
 use std::io::Read as _;
 use std::pin::Pin;
@@ -228,12 +227,12 @@ pub(super) struct Reply {
 
 impl Body for Reply {
     type Data = Bytes;
-    type Error = Infallible;
+    type Error = !;
 
     fn poll_frame(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
-    ) -> Poll<Option<std::result::Result<Frame<Bytes>, Infallible>>> {
+    ) -> Poll<Option<std::result::Result<Frame<Bytes>, !>>> {
         let next: Option<Result<Bytes>> = match (self.first.take(), &mut self.rest) {
             (None, Some(rest)) => ready!(rest.poll_recv(context)),
             (first, _) => first.map(Ok),

@@ -23,7 +23,6 @@ mod watches;
 mod words;
 mod writes;
 
-use std::convert::Infallible;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -178,7 +177,7 @@ impl Server {
                 began.elapsed(),
                 response.status().as_u16() >= 400,
             );
-            Ok::<_, Infallible>(if is_event_source {
+            Ok::<_, !>(if is_event_source {
                 events::reconnect_if_temporary(response)
             } else {
                 response

@@ -1,6 +1,5 @@
 //! Keys, ranges and scans.
 
-use std::convert::Infallible;
 use std::fmt::Write as _;
 use std::time::UNIX_EPOCH;
 
@@ -145,7 +144,7 @@ pub(super) async fn scan(Extension(api): Extension<Api>, uri: Uri) -> Result<Res
                 failure.line().into()
             }),
         };
-        Some((Ok::<Bytes, Infallible>(lines), (scan, None)))
+        Some((Ok::<Bytes, !>(lines), (scan, None)))
     });
     Ok(([(CONTENT_TYPE, "application/x-ndjson")], Body::from_stream(parts)).into_response())
 }

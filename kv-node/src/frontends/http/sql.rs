@@ -4,7 +4,6 @@
 //! client has gone. Several statements, an idempotency key or a fencing token make a [`Script`], whose response is
 //! held back until it has committed, because an aborted transaction runs again.
 
-use std::convert::Infallible;
 use std::fmt::Write as _;
 use std::sync::Arc;
 
@@ -311,7 +310,7 @@ fn stream_rows(api: Api, rows: Rows, is_change: bool) -> Result<Response, Failur
             Err(failure) => (failure.line().into(), None),
         })
     });
-    Ok(ndjson(Body::from_stream(stream::iter([head]).chain(pages).map(Ok::<Bytes, Infallible>))))
+    Ok(ndjson(Body::from_stream(stream::iter([head]).chain(pages).map(Ok::<Bytes, !>))))
 }
 
 fn ndjson(body: Body) -> Response {

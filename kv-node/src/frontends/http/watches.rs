@@ -1,7 +1,6 @@
 //! Feeds, and their changes as server-sent events.
 
 use std::collections::BTreeSet;
-use std::convert::Infallible;
 use std::io::Write as _;
 use std::sync::Arc;
 use std::time::Duration;
@@ -124,7 +123,7 @@ pub(super) async fn watch(
             Err(_) if watcher.large.is_some() => return None,
             Err(failure) => (watcher.error_event(&failure), None),
         };
-        Some((Ok::<Bytes, Infallible>(chunk), rest))
+        Some((Ok::<Bytes, !>(chunk), rest))
     });
     Ok(events::response(Body::from_stream(chunks)))
 }

@@ -89,7 +89,7 @@ async fn run(store: Store, scenario: Scenario, share: Share, mut rng: Rng) {
             if !is_reaper {
                 store.until_final().await;
             }
-            match leases.reap().await {}
+            leases.reap().await
         };
         let mut work: Vec<Pin<Box<dyn Future<Output = ()> + Send + '_>>> =
             vec![Box::pin(client.work())];

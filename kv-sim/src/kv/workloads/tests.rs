@@ -1,6 +1,7 @@
 //! Workloads of transactions without a store: what clients ask for, and what is said of wrong
 //! answers.
 
+use std::assert_matches;
 use std::collections::{BTreeMap, BTreeSet};
 
 use kv_router::TxnOp;
@@ -267,7 +268,7 @@ fn ordered_transactions_lock_what_they_touch_in_one_order() {
         assert!(places.is_sorted_by(|one, other| one < other), "{places:?}");
         // What is written was locked right before.
         for ops in transaction.ops.windows(2).filter(|ops| matches!(ops[1], Op::Write { .. })) {
-            assert!(matches!(&ops[0], Op::Lock { key } if key == ops[1].key()));
+            assert_matches!(&ops[0], Op::Lock { key } if key == ops[1].key());
         }
         sizes.insert(places.len());
     }

@@ -1,5 +1,6 @@
 //! Batches: commits without a transaction of the user, tried again while they are aborted.
 
+use std::assert_matches;
 use std::collections::BTreeSet;
 
 use kv_router::{Answer, Call, CallError, CallId, TxnOp, check_operations};
@@ -227,7 +228,7 @@ fn operations_are_checked_as_a_router_would() {
     let half = WRITE_BYTES_MAX / 2;
     assert_eq!(check_operations(&[get(1), put(half), put(half)]), Ok(()), "the last one counts");
     let get = vec![get(1); OPERATIONS_MAX + 1];
-    assert!(matches!(check_operations(&get), Err(CallError::TxnTooLarge { size: 100_001, .. })));
+    assert_matches!(check_operations(&get), Err(CallError::TxnTooLarge { size: 100_001, .. }));
     assert_eq!(check_operations(&get[1..]), Ok(()));
 }
 

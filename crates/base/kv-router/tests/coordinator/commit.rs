@@ -1,5 +1,6 @@
 //! Commits: how they are asked for, repeated and given up.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use kv_router::{Answer, CallError, RouterInput, TxnOp};
@@ -58,7 +59,7 @@ fn three_shards_take_one_round_of_two_prepares_and_one_commit() {
     assert_eq!(participants, &[ShardId(2), ShardId(3)]);
     assert_eq!(*min_commit, Timestamp(30));
     harness.answer(&commit, good_reply(&commit));
-    assert!(matches!(harness.result(call), Ok(Answer::Committed { .. })));
+    assert_matches!(harness.result(call), Ok(Answer::Committed { .. }));
     harness.assert_idle();
 }
 

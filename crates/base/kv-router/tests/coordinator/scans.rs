@@ -1,5 +1,7 @@
 //! Scans: how the parts of shards are merged, and what the transaction itself writes over them.
 
+use std::assert_matches;
+
 use kv_router::{Answer, CallError, TxnHandle, TxnOp};
 use kv_types::id::{ShardId, Timestamp};
 use kv_types::op::{Found, Key, KeyRange, Page, PageLimit, Row, Value};
@@ -178,7 +180,7 @@ fn what_the_shards_have_locked_is_what_takes_part() {
         ends.push(rows[1].key.clone());
         harness.answer(&sent, scanned(rows[..1].to_vec(), Some(rows[1].key.clone())));
     }
-    assert!(matches!(harness.result(call), Ok(Answer::Page(page)) if page.rows.len() == 1));
+    assert_matches!(harness.result(call), Ok(Answer::Page(page)) if page.rows.len() == 1);
     // What lies within what is locked is not listed a second time.
     let narrow = KeyRange { start: Key::new("key"), end: Some(Key::new("key0")) };
     let call = harness.start(txn, TxnOp::Scan { range: narrow, limit: PageLimit::MAX });

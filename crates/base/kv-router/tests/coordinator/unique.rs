@@ -1,5 +1,6 @@
 //! The uniqueness check of a large transaction takes few round trips, and still claims and looks up every value.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use kv_router::{Answer, TxnOp};
@@ -97,7 +98,7 @@ impl Leader {
             let set = HashOp::Set(vec![("m".into(), key.bytes.clone())], Only::Always);
             run(TxnOp::Run { key, ops: vec![Op::Hash(set)] });
         }
-        assert!(matches!(run(TxnOp::Commit), Answer::Committed { commit_ts: Some(_) }));
+        assert_matches!(run(TxnOp::Commit), Answer::Committed { commit_ts: Some(_) });
         self.request_count
     }
 }

@@ -3,6 +3,7 @@
 mod relays;
 mod throttles;
 
+use std::assert_matches;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -44,7 +45,7 @@ impl Harness {
         harness.reply(&ask, ClientReply::SessionOpened(session(1)));
         let ask = harness.sent();
         harness.reply(&ask, written());
-        assert!(matches!(harness.done(), Ok(Answer::Written(_))));
+        assert_matches!(harness.done(), Ok(Answer::Written(_)));
         harness
     }
 
@@ -133,7 +134,7 @@ fn write_that_ran_is_answered_with_its_result_though_the_answer_was_lost() {
     let again = harness.sent();
     assert_eq!(request_of(&again), request);
     harness.reply(&again, written());
-    assert!(matches!(harness.done(), Ok(Answer::Written(_))));
+    assert_matches!(harness.done(), Ok(Answer::Written(_)));
 }
 
 #[test]
@@ -194,7 +195,7 @@ fn expired_session_is_replaced_only_if_the_write_cannot_have_run() {
     harness.refuse(&sent, Refusal::SessionExpired);
     harness.wait();
     let open = harness.sent();
-    assert!(matches!(open.body, ClientRequest::OpenSession { .. }));
+    assert_matches!(open.body, ClientRequest::OpenSession { .. });
     harness.reply(&open, ClientReply::SessionOpened(session(2)));
     let again = harness.sent();
     assert_eq!(request_of(&again).session, session(2));

@@ -7,6 +7,7 @@ mod snapshot;
 mod transactions;
 mod versions;
 
+use std::assert_matches;
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
@@ -325,7 +326,7 @@ fn small_entries_with_large_effects_take_bounded_memory() {
     assert_eq!(outcomes.len(), entries.len());
     assert!((16 << 20..33 << 20).contains(&codec::encoded_bytes(&outcomes)));
     assert!(engine.stats().unwrap().memtable_bytes < 48 << 20);
-    assert!(matches!(engine.work().unwrap()[..], [StorageReply::Flushed { .. }, _, ..]));
+    assert_matches!(engine.work().unwrap()[..], [StorageReply::Flushed { .. }, _, ..]);
 }
 
 #[test]

@@ -90,7 +90,7 @@ fn list(vfs: &dyn Vfs, prefix: &str, name_of: fn(u64) -> String) -> io::Result<V
 }
 
 fn number_in(name: &str, prefix: &str, name_of: fn(u64) -> String) -> Option<u64> {
-    let digits = name.strip_prefix(prefix)?.strip_suffix(".log")?;
+    let digits = name.strip_circumfix(prefix, ".log")?;
     let number = u64::from_str_radix(digits, 16).ok()?;
     (name_of(number) == name).then_some(number)
 }

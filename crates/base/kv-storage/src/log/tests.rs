@@ -8,6 +8,8 @@ mod faults;
 mod recycling;
 mod space;
 
+use std::assert_matches;
+
 use bytes::Bytes;
 use kv_features::scaled;
 use kv_types::id::{AppendId, Incarnation, LogIndex, NodeId, Term};
@@ -270,11 +272,11 @@ fn failed_log_writes_nothing_more() {
         let (mut log, _) = open(&disk, SEGMENT_BYTES).unwrap();
         let append = append_of(1, vec![group_write(1, entries(1, 1..2, b"x"))]);
         disk.fail_from_call(succeed);
-        assert!(matches!(log.append(std::slice::from_ref(&append)), Err(LogError::Io(_))));
+        assert_matches!(log.append(std::slice::from_ref(&append)), Err(LogError::Io(_)));
         let before = disk.counters();
         let again = append_of(2, vec![group_write(1, entries(1, 2..3, b"y"))]);
-        assert!(matches!(log.append(&[again]), Err(LogError::Poisoned)));
-        assert!(matches!(log.append(&[append_of(3, vec![])]), Err(LogError::Poisoned)));
+        assert_matches!(log.append(&[again]), Err(LogError::Poisoned));
+        assert_matches!(log.append(&[append_of(3, vec![])]), Err(LogError::Poisoned));
         assert_eq!(disk.counters(), before);
     }
 }

@@ -177,7 +177,7 @@ fn is_sorted(state: &State, level: usize) -> bool {
     let tables = state.tables.values().filter(|(found, _)| usize::from(*found) == level);
     let mut run: Vec<_> = tables.map(|(_, meta)| meta).collect();
     run.sort_by(|a, b| a.smallest.cmp(&b.smallest));
-    run.windows(2).all(|pair| prefix_of(&pair[0].largest) < prefix_of(&pair[1].smallest))
+    run.array_windows().all(|[a, b]| prefix_of(&a.largest) < prefix_of(&b.smallest))
 }
 
 /// Opens all tables. A table of a later version is reported before any damage.
@@ -199,7 +199,7 @@ fn open_tables(disk: &Disk, state: &State) -> Result<Version, TreeError> {
 
 /// The number in a table's name.
 pub(super) fn table_number(name: &str) -> Option<u64> {
-    let digits = name.strip_prefix("table-")?.strip_suffix(".kvt")?;
+    let digits = name.strip_circumfix("table-", ".kvt")?;
     match digits.len() {
         16 => u64::from_str_radix(digits, 16).ok(),
         _ => None,

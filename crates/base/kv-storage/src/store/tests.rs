@@ -15,6 +15,8 @@ mod open_files;
 mod scrub;
 mod world;
 
+use std::assert_matches;
+
 use kv_features::scaled;
 use kv_types::cluster::ClusterRecord;
 use kv_types::codec;
@@ -115,14 +117,14 @@ fn directory_in_use_is_refused_until_log_and_identity_are_dropped() {
     let vfs = OsVfs::new(dir.path()).unwrap();
     let Opened { log, identity, .. } = open_on(&vfs).unwrap();
     let before = files(&vfs);
-    assert!(matches!(open_on(&vfs), Err(OpenError::InUse(_))));
+    assert_matches!(open_on(&vfs), Err(OpenError::InUse(_)));
     drop(log);
-    assert!(matches!(open_on(&vfs), Err(OpenError::InUse(_))));
+    assert_matches!(open_on(&vfs), Err(OpenError::InUse(_)));
     assert_eq!(files(&vfs), before);
     drop(identity);
     let Opened { log, identity, .. } = open_on(&vfs).unwrap();
     drop(identity);
-    assert!(matches!(open_on(&vfs), Err(OpenError::InUse(_))));
+    assert_matches!(open_on(&vfs), Err(OpenError::InUse(_)));
     drop(log);
     open_on(&vfs).unwrap();
 }
@@ -235,12 +237,12 @@ fn whole_file_with_another_content_is_refused() {
 fn log_or_tree_without_identity_is_refused() {
     let disk = used_disk();
     disk.remove(IDENTITY_FILE).unwrap();
-    assert!(matches!(refused(&disk, options()), OpenError::IdentityMissing));
+    assert_matches!(refused(&disk, options()), OpenError::IdentityMissing);
     for name in disk.list("").unwrap().iter().filter(|name| name.ends_with(".log")) {
         disk.remove(name).unwrap();
     }
     assert_eq!(disk.list("").unwrap(), ["tree"]);
-    assert!(matches!(refused(&disk, options()), OpenError::IdentityMissing));
+    assert_matches!(refused(&disk, options()), OpenError::IdentityMissing);
 }
 
 #[test]
@@ -252,7 +254,7 @@ fn formed_identity_without_log_is_refused() {
     drop(opened);
     open_on(&disk).unwrap();
     disk.remove("wal-0000000000000001.log").unwrap();
-    assert!(matches!(refused(&disk, options()), OpenError::LogMissing));
+    assert_matches!(refused(&disk, options()), OpenError::LogMissing);
 }
 
 #[test]
@@ -272,8 +274,8 @@ fn corrupt_log_is_told_and_takes_no_writes() {
     assert_eq!(damage.file, segment);
     assert!(damage.offset < at);
     assert!(opened.recovered.groups.is_empty(), "nobody may go on from what is left");
-    assert!(matches!(append(&mut opened.log, 1), Err(LogError::ReadOnly)));
-    assert!(matches!(opened.log.write_idle_batch(), Err(LogError::ReadOnly)));
+    assert_matches!(append(&mut opened.log, 1), Err(LogError::ReadOnly));
+    assert_matches!(opened.log.write_idle_batch(), Err(LogError::ReadOnly));
     assert!(!opened.log.owes_idle_batch());
     assert_eq!(file_bytes(&disk, segment), before);
 }

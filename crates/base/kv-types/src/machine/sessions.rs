@@ -140,8 +140,10 @@ impl SessionTable {
             Err(at) => session.results.insert(at, (request.sequence, result)),
         }
         session.acked_below = session.acked_below.max(request.acked_below);
-        while session.results.front().is_some_and(|(oldest, _)| *oldest < session.acked_below) {
-            self.forgotten_rows.extend(session.results.pop_front().and_then(|(_, it)| it.row()));
+        while let Some((_, result)) =
+            session.results.pop_front_if(|(oldest, _)| *oldest < session.acked_below)
+        {
+            self.forgotten_rows.extend(result.row());
         }
         if session.results.len() > RESULTS_PER_SESSION_MAX
             && let Some((oldest, result)) = session.results.pop_front()

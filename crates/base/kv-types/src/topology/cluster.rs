@@ -102,7 +102,7 @@ impl ClusterRecord {
     /// all active; a power of two as the number of shards; an odd number of replicas, at most one
     /// per member.
     pub fn is_valid(&self) -> bool {
-        let is_ordered = self.members.windows(2).all(|pair| pair[0].id < pair[1].id);
+        let is_ordered = self.members.array_windows().all(|[a, b]| a.id < b.id);
         let is_numbered = self.members.first().is_some_and(|member| member.id > NodeId(0));
         let is_staying = self.members.iter().all(|member| member.state == MemberState::Active);
         let member_count = u32::try_from(self.members.len()).unwrap_or(u32::MAX);

@@ -2,7 +2,6 @@
 //!
 //! `KV_FUZZ_SECONDS` sets the length of the run, and `KV_FUZZ_SEED` its first seed.
 
-use std::convert::Infallible;
 use std::time::Instant;
 
 use kv_types::rng::Rng;
@@ -22,7 +21,7 @@ fn files() -> Vec<Vec<u8>> {
 
 fn events(file: &[u8]) -> Result<Vec<Event>, String> {
     let mut all: Vec<Event> = Vec::new();
-    let read = read_file(file, |event| (all.push(event), Ok::<(), Infallible>(())).1);
+    let read = read_file(file, |event| (all.push(event), Ok::<(), !>(())).1);
     read.map(|()| all).map_err(|Stop::Flaw(flaw)| flaw.to_string())
 }
 

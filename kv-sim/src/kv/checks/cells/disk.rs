@@ -1,7 +1,6 @@
 //! The cells on the disk of a node, made from its log. A look into its store would change the caches, and so the run.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::convert::Infallible;
 
 use bytes::Bytes;
 use kv_types::id::{LogIndex, Timestamp};
@@ -19,18 +18,13 @@ use super::state::{Shown, State};
 struct Rows(BTreeMap<Key, (Timestamp, Datum)>);
 
 impl ReadView for Rows {
-    type Error = Infallible;
+    type Error = !;
 
-    fn newest(&self, key: &Key, _at: Timestamp) -> Result<Option<Newest>, Infallible> {
+    fn newest(&self, key: &Key, _at: Timestamp) -> Result<Option<Newest>, !> {
         Ok(self.0.get(key).map(|(version, datum)| (*version, Some(datum.clone()))))
     }
 
-    fn page(
-        &self,
-        range: &KeyRange,
-        _at: Timestamp,
-        limit: PageLimit,
-    ) -> Result<StoredPage, Infallible> {
+    fn page(&self, range: &KeyRange, _at: Timestamp, limit: PageLimit) -> Result<StoredPage, !> {
         let within = self.0.range(&range.start..).take_while(|(key, _)| range.contains(key));
         let mut rest = within.map(|(key, (version, datum))| (key.clone(), *version, datum.clone()));
         let rows = rest.by_ref().take(limit.rows as usize).collect();

@@ -63,7 +63,7 @@ async fn reap<T>(client: Client) -> T {
         if client.keyspaces().await.is_ok_and(|view| view.catalog.named(lease::KEYSPACE).is_ok())
             && let Ok(leases) = client.leases().await
         {
-            match leases.reap().await {}
+            leases.reap().await
         }
         sleep(POLL_INTERVAL).await;
     }

@@ -22,7 +22,7 @@ pub(super) fn range_of(ops: &[Op]) -> Option<KeyRange> {
 
 /// The results of some reads, taken from the rows of a scan.
 pub(super) fn found_in(rows: &[Row], reads: &[Op]) -> Vec<Option<Found>> {
-    let is_ordered = rows.windows(2).all(|rows| rows[0].key < rows[1].key);
+    let is_ordered = rows.array_windows().all(|[a, b]| a.key < b.key);
     assert!(is_ordered, "a scan shows each key once, in order");
     let found = |op: &Op| -> Option<Found> {
         let row = rows.binary_search_by(|row| row.key.cmp(op.key())).ok()?;

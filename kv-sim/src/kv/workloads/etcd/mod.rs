@@ -103,7 +103,7 @@ async fn run(kind: Etcd, store: Store, scenario: Scenario, share: Share, rng: Rn
             return std::future::pending().await;
         }
         let converting = kv_etcd::keep_converting_leases(&leases, || vec![keyspace], drop);
-        match race(leases.reap(), converting).await {}
+        race(leases.reap(), converting).await
     };
     while store.until_crash(race(client.work(kind), reaper())).await.is_none() {}
     if is_reaper {

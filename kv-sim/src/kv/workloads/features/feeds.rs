@@ -88,8 +88,8 @@ impl Follower {
             // The watch must continue at the same place.
             Err(_) => self.admin.sleep(PAUSE).await,
         }
-        while self.expected.front().is_some_and(|(step, _)| step.end <= self.cursor.version)
-            && let Some((Range { start, end: until }, alternatives)) = self.expected.pop_front()
+        while let Some((Range { start, end: until }, alternatives)) =
+            self.expected.pop_front_if(|(step, _)| step.end <= self.cursor.version)
         {
             for (version, end) in self.overwrites.extract_if(.., |(version, _)| *version <= until) {
                 let what = format!("whether the write at {version} hides an earlier expiry");

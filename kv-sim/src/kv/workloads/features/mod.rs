@@ -176,7 +176,7 @@ async fn run(store: &Store, scenario: &Scenario, client: u64, streams: &mut [Rng
             store.sleep(PAUSE).await;
         }
     };
-    race(tenants, async { match leases.reap().await {} }).await;
+    race(tenants, async { leases.reap().await }).await;
 }
 
 /// A keyspace and a user, and all that the model knows about them.

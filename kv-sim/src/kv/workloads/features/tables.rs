@@ -67,7 +67,7 @@ pub(super) struct Row {
 
 /// The names and raw values of a document's members; none if it is invalid. Generated documents are flat and compact.
 pub(super) fn members(document: &[u8]) -> Option<Vec<(String, String)>> {
-    let inner: &str = str::from_utf8(document).ok()?.strip_prefix('{')?.strip_suffix('}')?;
+    let inner: &str = str::from_utf8(document).ok()?.strip_circumfix('{', '}')?;
     let pairs = inner.split(',').filter_map(|member| member.split_once(':'));
     Some(pairs.map(|(name, value)| (name.trim_matches('"').into(), value.into())).collect())
 }
@@ -175,7 +175,7 @@ impl Index {
     }
 
     pub(super) fn has_duplicates(&self, state: &State) -> bool {
-        self.unique_values(state).windows(2).any(|pair| pair[0].0 == pair[1].0)
+        self.unique_values(state).array_windows().any(|[a, b]| a.0 == b.0)
     }
 }
 

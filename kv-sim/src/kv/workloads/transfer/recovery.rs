@@ -96,7 +96,7 @@ impl Program {
         // Without lease expiry, the first runner that crashes would hold the lock forever.
         let store: Tool = self.tool(None).store;
         let leases: Leases<Tool> = self.insist(|| Leases::open(store.clone())).await?;
-        let _reaper = store.spawn(async move { match leases.reap().await {} });
+        let _reaper = store.spawn(async move { leases.reap().await });
         let bucket = Bucket::new(Rng::fork(self.rng.next_u64(), "bucket", 0));
         let (mut checked, mut seen): (Timestamp, BTreeSet<PathBuf>) = Default::default();
         let mut manual: Vec<PathBuf> = Vec::new();

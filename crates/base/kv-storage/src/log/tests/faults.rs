@@ -1,5 +1,7 @@
 //! Everything that goes wrong on a disk beside a loss of power.
 
+use std::assert_matches;
+
 use super::crash::{Script, run_step};
 use super::recycling::disk_with_all;
 use super::*;
@@ -66,11 +68,11 @@ fn failed_sync_is_never_tried_again() {
         let (mut log, _) = open(&disk, SEGMENT_BYTES).unwrap();
         log.append(&[one(1, 1, 1, b"kept")]).unwrap();
         disk.fail_once(1, SimError::Io);
-        assert!(matches!(log.append(&[one(1, 1, 2, b"lost?")]), Err(LogError::Io(_))));
+        assert_matches!(log.append(&[one(1, 1, 2, b"lost?")]), Err(LogError::Io(_)));
         assert_eq!(disk.counters().sync_errors, 1);
-        assert!(matches!(log.append(&[one(1, 1, 2, b"again")]), Err(LogError::Poisoned)));
-        assert!(matches!(log.write_idle_batch(), Err(LogError::Poisoned)));
-        assert!(matches!(log.release(&Floors::new()), Err(LogError::Poisoned)));
+        assert_matches!(log.append(&[one(1, 1, 2, b"again")]), Err(LogError::Poisoned));
+        assert_matches!(log.write_idle_batch(), Err(LogError::Poisoned));
+        assert_matches!(log.release(&Floors::new()), Err(LogError::Poisoned));
         lost += disk.counters().sync_dropped;
         drop(log);
         let (_, groups) = open(&disk, SEGMENT_BYTES).unwrap();
@@ -118,9 +120,9 @@ fn read_only_disk_stops_the_log() {
     let (mut log, _) = open(&disk, SMALL).unwrap();
     log.append(&[one(1, 1, 1, b"x")]).unwrap();
     disk.set_read_only(true);
-    assert!(matches!(log.append(&[one(1, 1, 2, b"y")]), Err(LogError::Io(_))));
+    assert_matches!(log.append(&[one(1, 1, 2, b"y")]), Err(LogError::Io(_)));
     disk.set_read_only(false);
-    assert!(matches!(log.append(&[one(1, 1, 2, b"y")]), Err(LogError::Poisoned)));
+    assert_matches!(log.append(&[one(1, 1, 2, b"y")]), Err(LogError::Poisoned));
     drop(log);
     assert_eq!(open(&disk, SMALL).unwrap().1[&ShardId(1)].entries.len(), 1);
 }
@@ -395,5 +397,5 @@ fn damaged_entry_is_not_copied() {
         other => panic!("{other:?}"),
     }
     assert!(disk.exists(&first).unwrap());
-    assert!(matches!(log.release(&floors), Err(LogError::Poisoned)));
+    assert_matches!(log.release(&floors), Err(LogError::Poisoned));
 }

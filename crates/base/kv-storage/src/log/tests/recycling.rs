@@ -1,5 +1,7 @@
 //! Segments that come and go.
 
+use std::assert_matches;
+
 use super::crash::{Step, model_step, run_step};
 use super::*;
 
@@ -42,10 +44,10 @@ fn nothing_goes_before_the_trim_is_durable() {
     fill(&mut log, 1, 1, 60);
     let before = all_files(&disk);
     disk.fail_once(1, crate::vfs::SimError::Io);
-    assert!(matches!(log.release(&floors(&[(1, 1, 50)])), Err(LogError::Io(_))));
+    assert_matches!(log.release(&floors(&[(1, 1, 50)])), Err(LogError::Io(_)));
     let names = |files: Vec<(String, Vec<u8>)>| files.into_iter().map(|(name, _)| name);
     assert!(names(before).eq(names(all_files(&disk))), "no file went");
-    assert!(matches!(log.release(&floors(&[(1, 1, 50)])), Err(LogError::Poisoned)));
+    assert_matches!(log.release(&floors(&[(1, 1, 50)])), Err(LogError::Poisoned));
 }
 
 #[test]

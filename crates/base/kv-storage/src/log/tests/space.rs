@@ -1,5 +1,7 @@
 //! A full disk.
 
+use std::assert_matches;
+
 use super::crash::{Script, run_step};
 use super::*;
 use crate::vfs::{SimError, SpaceRule};
@@ -89,7 +91,7 @@ fn refused_append_does_not_count_for_the_next_one() {
     disk.set_capacity(Some(2 * SMALL));
     let (mut log, _) = open(&disk, SMALL).unwrap();
     let refused = append_of(1, vec![group_write(7, entries(1, 1..4, &[3; 1000]))]);
-    assert!(matches!(log.append(&[refused]), Err(LogError::NoSpace { .. })));
+    assert_matches!(log.append(&[refused]), Err(LogError::NoSpace { .. }));
     log.append(&[one(7, 1, 4, b"behind what was refused")]).unwrap();
 }
 
@@ -109,8 +111,8 @@ fn log_opens_on_a_full_disk() {
     assert_eq!(groups[&ShardId(1)].entries.len(), 1);
     assert!(!log.has_reserve());
     let append = [one(1, 1, 2, b"y")];
-    assert!(matches!(log.append(&append), Err(LogError::NoSpace { .. })));
-    assert!(matches!(log.write_idle_batch(), Ok(true)));
+    assert_matches!(log.append(&append), Err(LogError::NoSpace { .. }));
+    assert_matches!(log.write_idle_batch(), Ok(true));
     log.append_from_reserve(&append).unwrap();
     disk.set_capacity(Some(2 * SMALL));
     log.append(&[one(1, 1, 3, b"z")]).unwrap();

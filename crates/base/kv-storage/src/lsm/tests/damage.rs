@@ -1,5 +1,7 @@
 //! Every byte damaged, and every file cut at every length.
 
+use std::assert_matches;
+
 use super::*;
 use crate::vfs::read_all;
 
@@ -191,5 +193,5 @@ fn blocks_of_another_place_are_damage() {
     let disk = disk_of(&files);
     let foreign = TreeOptions { owner: OWNER + 1, ..small_options() };
     let error = open_with(Arc::new(disk), foreign).unwrap_err();
-    assert!(matches!(error, TreeError::Corruption(_)));
+    assert_matches!(error, TreeError::Corruption(_));
 }

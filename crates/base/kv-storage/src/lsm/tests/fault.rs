@@ -1,5 +1,6 @@
 //! Disk calls that fail once.
 
+use std::assert_matches;
 use std::io;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
@@ -167,7 +168,7 @@ fn must_stop(disk: &Faulty, tree: &mut Tree, error: &TreeError, met: &mut Met) -
     assert!(matches!(error, TreeError::Write(_)), "{error:?}");
     assert_eq!(disk.fault, Fault::Io, "a full disk needs no restart");
     for stopped in [tree.flush_step(1), tree.compact_step(1)] {
-        assert!(matches!(stopped, Err(TreeError::Poisoned)));
+        assert_matches!(stopped, Err(TreeError::Poisoned));
     }
     met.stopped += 1;
     met.failed_syncs += u64::from(is_sync);
@@ -323,6 +324,6 @@ fn a_read_error_is_told_and_passes() {
     let key = history.rows(end, end)[0].0.clone();
     faulty.calls_left.store(1, Ordering::Relaxed);
     let error = get(&tree.view(), &key, end).unwrap_err();
-    assert!(matches!(&error, TreeError::Read { file, .. } if file.starts_with("tree/table-")));
+    assert_matches!(&error, TreeError::Read { file, .. } if file.starts_with("tree/table-"));
     check(&tree.view(), &history, end, end, &mut Rng::fork(1, "check"));
 }

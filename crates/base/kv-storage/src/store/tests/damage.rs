@@ -131,7 +131,7 @@ impl Directory {
             None => true,
         });
         let segment = |name: &str| {
-            let digits = name.strip_prefix("wal-")?.strip_suffix(".log")?;
+            let digits = name.strip_circumfix("wal-", ".log")?;
             u64::from_str_radix(digits, 16).ok()
         };
         let all = || files.iter().filter_map(|(name, bytes)| Some((name, segment(name)?, bytes)));

@@ -1,6 +1,8 @@
 //! What would go wrong: a disk that fails once and loses what was answered, a process that goes on
 //! though nobody knows what is durable, or a full disk that needs a restart.
 
+use std::assert_matches;
+
 use super::world::{Met, Stop, World};
 use super::*;
 use crate::mutants::Mutants;
@@ -40,18 +42,18 @@ fn check_stopped(world: &mut World, stop: &Stop) {
         Stop::Log(error) => {
             assert!(!error.is_retryable());
             let log = &mut world.store().log;
-            assert!(matches!(append(log, 1), Err(LogError::Poisoned)));
-            assert!(matches!(log.append_from_reserve(&[]), Err(LogError::Poisoned)));
-            assert!(matches!(log.write_idle_batch(), Err(LogError::Poisoned)));
-            assert!(matches!(log.release(&BTreeMap::new()), Err(LogError::Poisoned)));
+            assert_matches!(append(log, 1), Err(LogError::Poisoned));
+            assert_matches!(log.append_from_reserve(&[]), Err(LogError::Poisoned));
+            assert_matches!(log.write_idle_batch(), Err(LogError::Poisoned));
+            assert_matches!(log.release(&BTreeMap::new()), Err(LogError::Poisoned));
         }
         Stop::Tree(error) => {
             assert!(matches!(error, TreeError::Write(_)), "{error:?}");
             let engine = &mut world.store().engine;
             // What became durable before the failure may still be told, once.
             let _ = engine.flush();
-            assert!(matches!(engine.flush(), Err(TreeError::Poisoned)));
-            assert!(matches!(engine.work(), Err(TreeError::Poisoned)));
+            assert_matches!(engine.flush(), Err(TreeError::Poisoned));
+            assert_matches!(engine.work(), Err(TreeError::Poisoned));
         }
         Stop::Damaged(damage)
             if world.store.as_ref().is_some_and(|it| it.engine.damage().is_some()) =>

@@ -7,7 +7,6 @@
 //! [search](super::search) removes the value at some time between them.
 
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 
 use bytes::Bytes;
 use kv_gate::{ClientId, Config, Gate, Reply};
@@ -295,13 +294,13 @@ fn map() -> MapView {
 struct NoRows;
 
 impl ReadView for NoRows {
-    type Error = Infallible;
+    type Error = !;
 
-    fn newest(&self, _: &Key, _: Timestamp) -> Result<Option<Newest>, Infallible> {
+    fn newest(&self, _: &Key, _: Timestamp) -> Result<Option<Newest>, !> {
         Ok(None)
     }
 
-    fn page(&self, _: &KeyRange, _: Timestamp, _: PageLimit) -> Result<StoredPage, Infallible> {
+    fn page(&self, _: &KeyRange, _: Timestamp, _: PageLimit) -> Result<StoredPage, !> {
         Ok(StoredPage::default())
     }
 }
