@@ -3,15 +3,14 @@
 
 # Debian packages and servers that the ignored tests and the client suites need.
 install_tools() {
-    local as_root=() npm=()
+    local as_root=()
     [[ $EUID == 0 ]] || as_root=(sudo --non-interactive)
-    type -P npm >/dev/null || npm=(npm) # Debian's conflicts with a Node.js from elsewhere, which brings its own.
-    if ! type -P chromium curl faketime go ip make nft npm openssl prometheus promtool ps redis-server rsync sqlite3 \
+    if ! type -P chromium curl faketime go ip make nft openssl prometheus promtool ps redis-server rsync sqlite3 \
         strace valgrind >/dev/null || ! python3 -c 'import ensurepip'; then
         "${as_root[@]}" apt-get -qq update
         "${as_root[@]}" env DEBIAN_FRONTEND=noninteractive apt-get -qq install --no-install-recommends \
             chromium curl faketime golang-go iproute2 make nftables openssl procps prometheus python3-venv redis-server sqlite3 \
-            rsync strace valgrind "${npm[@]}" >/dev/null
+            rsync strace valgrind >/dev/null
     fi
     .ci/servers
 }

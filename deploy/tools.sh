@@ -40,6 +40,13 @@ from_conda() {
 
 from_pip() { once "$ONE_NODE_TOOLS-python/$1" pip_into "$ONE_NODE_TOOLS-python" "${@:2}"; }
 
+# Puts Node.js 26 or newer on the path. It comes from conda-forge if the machine has none, because Debian's is too old.
+use_node() {
+    node --eval 'process.exit(parseInt(process.versions.node) >= 26 ? 0 : 1)' 2>/dev/null && return
+    once "$ONE_NODE_TOOLS-node" conda_into "$ONE_NODE_TOOLS-node" nodejs=26
+    PATH=$ONE_NODE_TOOLS-node/bin:$PATH
+}
+
 # once STAMP COMMAND...: runs an installation unless the same command has already succeeded. A new version, or an
 # interrupted attempt, thus installs again.
 once() {
