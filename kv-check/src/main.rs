@@ -15,6 +15,8 @@ use std::process::ExitCode;
 
 use clap::Parser as _;
 use kv_check::Options;
+// A dependency only for the features that it selects.
+use kv_features as _;
 
 use crate::args::{Arguments, Command, Exit};
 use crate::input::Merged;

@@ -89,9 +89,10 @@ fn program(name: &str) -> Command {
 /// A build in the profile of the test itself, whose messages are JSON; the target directory is
 /// inherited.
 pub(crate) fn cargo_build() -> Command {
-    // A test lies in `PROFILE/deps`.
+    // A test is somewhere below `PROFILE/build`, and an example is in `PROFILE/examples`.
     let test = std::env::current_exe().expect("the test knows its file");
-    let folder = test.ancestors().nth(2).and_then(Path::file_name).expect("cargo has made it");
+    let kind = test.ancestors().find(|path| path.ends_with("build") || path.ends_with("examples"));
+    let folder = kind.and_then(Path::parent).and_then(Path::file_name).expect("cargo has made it");
     let mut command = cargo();
     command.args(["build", "--workspace", "--message-format=json", "--profile"]);
     command.arg(if folder == "debug" { "dev".as_ref() } else { folder });
