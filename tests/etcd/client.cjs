@@ -9,6 +9,8 @@ async function main([hosts, password]) {
     hosts: hosts.split(","),
     credentials: { rootCertificate: readFileSync("certs/ca.crt") },
     auth: { username: "root", password },
+    // grpc-js would send the IP address as the TLS server name, which Node.js rejects.
+    grpcOptions: { "grpc.ssl_target_name_override": "kv-node" },
   });
   const keys = client.namespace("node/");
 
