@@ -73,7 +73,8 @@ fn half_a_request_and_silence_end_the_connection_but_silence_alone_does_not() {
 
 #[test]
 fn client_that_takes_no_replies_holds_little_memory() {
-    let mut cluster = Cluster::builder(1).frontends().start();
+    // A client's share follows `--memory`, whose default depends on the machine.
+    let mut cluster = Cluster::builder(1).frontends().options(&["--memory", "1GiB"]).start();
     let (mut deaf, mut other) = (cluster.redis(0), cluster.redis(0));
     assert_eq!(other.ask(&["SET", "large", &"x".repeat(1 << 20)]), ["OK"]);
     let before = cluster.node(0).memory_kib("RssAnon");
