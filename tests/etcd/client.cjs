@@ -1,16 +1,18 @@
-// Node's etcd3 with TLS and a password. Usage: client.cjs URL,... PASSWORD
+// Node's etcd3 with TLS and a password. Usage: client.cjs IP,... PASSWORD
 const assert = require("node:assert/strict");
+const dns = require("node:dns/promises");
 const { once, on } = require("node:events");
 const { readFileSync } = require("node:fs");
 const { Etcd3, EtcdLockFailedError } = require("etcd3");
 
-async function main([hosts, password]) {
+async function main([addresses, password]) {
+  // grpc-js would send an IP address as the TLS server name, which Node.js rejects.
+  // So the nodes get a host name that is in all their certificates.
+  dns.lookup = async () => addresses.split(",").map((address) => ({ address, family: 4 }));
   const client = new Etcd3({
-    hosts: hosts.split(","),
+    hosts: "https://kv-node:2379",
     credentials: { rootCertificate: readFileSync("certs/ca.crt") },
     auth: { username: "root", password },
-    // grpc-js would send the IP address as the TLS server name, which Node.js rejects.
-    grpcOptions: { "grpc.ssl_target_name_override": "kv-node" },
   });
   const keys = client.namespace("node/");
 

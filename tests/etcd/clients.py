@@ -152,7 +152,7 @@ def lease_expiry(cluster: Cluster) -> None:
 
 
 def node_etcd3(cluster: Cluster) -> None:
-    equal(run(f"node '{HERE}/client.cjs' {','.join(cluster.urls)} {PASSWORD}"), "ok")
+    equal(run(f"node '{HERE}/client.cjs' {','.join(cluster.hosts)} {PASSWORD}"), "ok")
 
 
 async def use_aetcd(host: str, port: int) -> None:
