@@ -1,10 +1,13 @@
 //! Restores and standbys in the hands of a careless operator.
 
+use std::collections::BTreeSet;
 use std::fs;
+use std::path::{Path, PathBuf};
 
 use kv_tests::cluster::Cluster;
 use kv_tests::process::Process;
 use kv_tests::wait;
+use tempfile::TempDir;
 
 use super::{await_restore_point, export, follow, script};
 use crate::http::api::Api;
@@ -176,6 +179,83 @@ fn a_standby_rejects_writes_and_is_promoted_without_source_or_backups() {
     let keyspaces: String = standby.kv("keyspace list").succeeds().says("9d").stdout;
     assert!(!keyspaces.contains("kv.restore"), "{keyspaces}");
     standby.kv("put own 1").succeeds();
+}
+
+/// A source with continuous backup, and the directory of its backups.
+fn continuous_source() -> (Cluster, TempDir) {
+    let backups = tempfile::tempdir().unwrap();
+    let directory = backups.path().to_str().unwrap();
+    let options = ["--backup-continuous", "--backup-to", directory, "--shards", "2"];
+    let source = Cluster::builder(1).options(&options).start();
+    await_restore_point(&source);
+    (source, backups)
+}
+
+/// Takes a full backup, and returns its path.
+fn back_up(source: &Cluster, directory: &Path) -> PathBuf {
+    source.kv("backup --full").arg(directory).succeeds();
+    let paths = fs::read_dir(directory).unwrap().map(|entry| entry.unwrap().path());
+    paths.filter(|path| path.extension().is_some_and(|it| it == "kvb")).max().unwrap()
+}
+
+#[test]
+fn a_reload_from_an_older_backup_keeps_the_newer_eventual_keyspaces() {
+    let ((source, backups), standby) = (continuous_source(), small());
+    script(&source, "keyspace create early --eventual --replicas 1\nuse early\nput a old\n");
+    back_up(&source, backups.path());
+    script(&source, "put strict 1\nuse early\nput a new\n");
+    script(&source, "keyspace create late --eventual --replicas 1\nuse late\nput b new\n");
+    await_restore_point(&source);
+    let newest = back_up(&source, backups.path());
+    let point = await_restore_point(&source);
+    script(&source, "put mistake 1\n");
+    await_restore_point(&source);
+    follow(&standby, backups.path()).kill();
+    drop(source);
+    fs::remove_file(newest).unwrap();
+
+    let promote = format!("--timeout 60 restore --promote --source-lost --at {point}");
+    standby.kv(&promote).arg(backups.path()).succeeds();
+    standby.kv("keys").succeeds().prints("strict\n");
+    standby.kv("--keyspace early get a").succeeds().prints("new\n");
+    standby.kv("--keyspace late get b").succeeds().prints("new\n");
+    standby.kv("--keyspace late put c 1").succeeds();
+}
+
+#[test]
+fn a_reload_keeps_the_grants_of_the_standby_on_the_same_keyspaces() {
+    let ((source, backups), standby) = (continuous_source(), small());
+    script(&source, "keyspace create early\nkeyspace create reused\n");
+    script(&source, "keyspace create carts --eventual --replicas 1\n");
+    back_up(&source, backups.path());
+    script(&source, "keyspace create late\n");
+    let point = await_restore_point(&source);
+    script(&source, "keyspace drop reused --purge --yes\nkeyspace create reused\n");
+    await_restore_point(&source);
+    follow(&standby, backups.path()).kill();
+    script(&standby, "role add app\nrole grant app read early --prefix a/\n");
+    script(&standby, "role grant app write late\nrole grant app read carts\n");
+    let roles = || -> BTreeSet<String> {
+        standby.kv("role list").succeeds().stdout.lines().map(String::from).collect()
+    };
+    let expected = roles();
+
+    // A later backup replaces the eventual keyspace.
+    script(&source, "use carts\nput cart 1\n");
+    back_up(&source, backups.path());
+    await_restore_point(&source);
+    let mut follower = follow(&standby, backups.path());
+    let has_cart = || standby.kv("--keyspace carts get cart").output().status.success();
+    wait::until("the standby has the key", || has_cart().then_some(()));
+    follower.kill();
+    assert_eq!(roles(), expected);
+
+    // An earlier point replaces all of them, and has another keyspace of this name.
+    script(&standby, "role grant app read reused\n");
+    let promote = format!("--timeout 60 restore --promote --source-lost --at {point}");
+    standby.kv(&promote).arg(backups.path()).succeeds();
+    standby.kv("--keyspace carts get cart").exits(1);
+    assert_eq!(roles(), expected);
 }
 
 /// Writes enough keys that a restore of them can be interrupted.

@@ -237,6 +237,12 @@ fn standby_of_0_4_is_promoted_although_its_full_backup_is_corrupt() {
 }
 
 #[test]
+fn standby_of_0_4_is_promoted_although_its_full_backup_is_gone() {
+    let transcripts = ["r3/data/standby-without-backup.txt", "r3/content.txt"];
+    check_archive("r3/data/standby.tar.gz", 1, &transcripts);
+}
+
+#[test]
 fn keys_that_0_4_wrote_while_time_lagged_do_not_expire_early() {
     check_archive("r3/lagged/node.tar.gz", 1, &["r3/lagged/kv.txt"]);
 }

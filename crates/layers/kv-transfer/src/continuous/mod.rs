@@ -12,6 +12,7 @@
 
 mod capture;
 mod changed;
+mod grants;
 mod loader;
 mod patches;
 mod progress;

@@ -15,6 +15,7 @@ use kv_types::keyspace::{Catalog, DEFAULT_NAME, KeyspaceChange, SYSTEM_NAMES};
 use kv_types::op::{Expect, Key, KeyRange, Value, WriteOp, WriteResult};
 use kv_types::{codec, lease, revision};
 
+use super::grants::Grants;
 use super::loader::Loader;
 use super::progress::{Progress, progress_key};
 use super::{
@@ -61,6 +62,7 @@ pub struct Replay<'a, S> {
     fence: Option<Fence>,
     /// The keyspaces that this run has sealed.
     sealed: BTreeSet<String>,
+    grants: Grants,
 }
 
 impl<'a, S: Handle> Replay<'a, S> {
@@ -85,6 +87,7 @@ impl<'a, S: Handle> Replay<'a, S> {
             may_have_stray_writes: false,
             fence: None,
             sealed: BTreeSet::new(),
+            grants: Grants::default(),
         }
     }
 
@@ -144,6 +147,7 @@ impl<'a, S: Handle> Replay<'a, S> {
     /// Distrusts the keys of earlier runs, so that everything is loaded again.
     pub fn start_over(&mut self) {
         self.progress.at = None;
+        self.progress.base = Timestamp(0);
     }
 
     /// Stops all earlier runs.
@@ -212,13 +216,14 @@ impl<'a, S: Handle> Replay<'a, S> {
                 point = RestorePoint { source_lag_ms: point.source_lag_ms, ..intact };
             }
             let base = Chain::open(files, &point.base)?.with_source_lag(point.source_lag_ms);
-            let loaded = self.load_base(base, &on_record).await;
+            let loaded = self.load_base(base, target, &on_record).await;
             loaded.inspect_err(|_| self.sealed.clear())?;
             point.changes
         };
         for file in &changes {
             self.apply(files, file, &on_record).await?;
         }
+        self.grants = Grants::default();
         Ok(())
     }
 
@@ -257,14 +262,22 @@ impl<'a, S: Handle> Replay<'a, S> {
         !file.has_patches || self.progress.until <= file.from || self.progress.until == file.to
     }
 
+    /// Loads a backup on the way to the restore point `target`.
     pub(crate) async fn load_base(
         &mut self,
         mut chain: Chain,
+        target: Timestamp,
         on_record: &impl Fn(),
     ) -> Result<(), Error<S::Error>> {
         let used = if self.keeps_keys { BTreeSet::new() } else { self.progress.owned.clone() };
-        (self.progress.at, self.progress.until, self.progress.loaded) = Default::default();
-        self.progress.base = chain.header.at;
+        self.grants.track(&self.progress.loaded);
+        (self.progress.at, self.progress.until) = Default::default();
+        let is_base_usable: bool = self.progress.base <= target;
+        self.progress.loaded =
+            if is_base_usable { self.newer_eventual(&chain.header) } else { BTreeMap::new() };
+        if self.progress.loaded.is_empty() {
+            self.progress.base = chain.header.at;
+        }
         let mut loader: Loader<'_, S> = self.prepare(&chain.header).await?;
         // The stored progress has no position now, so a later run would load the backup too.
         self.may_have_stray_writes = false;
@@ -319,9 +332,11 @@ impl<'a, S: Handle> Replay<'a, S> {
         header: &Header,
         on_record: &(impl Fn() + Sync),
     ) -> Result<(), Error<S::Error>> {
+        self.grants.track(&self.progress.loaded);
         self.progress.base = Timestamp(0);
         self.progress.loaded.retain(|id, _| !id.is_eventual());
         let mut loader = self.prepare(header).await?;
+        self.grants = Grants::default();
         self.reach(header).await?;
         while let Some((key, record)) = chain.next_record()? {
             if key.keyspace.is_eventual() {
@@ -416,13 +431,26 @@ impl<'a, S: Handle> Replay<'a, S> {
             .await
     }
 
-    /// The selected keyspaces of a moment, at which the one that is wanted may not exist.
+    /// The eventual keyspaces that came from a backup after this moment. A reload from an older backup leaves them
+    /// alone, because change files cannot bring them forward again, and they may be the only copy.
+    fn newer_eventual(&self, header: &Header) -> BTreeMap<KeyspaceId, String> {
+        let mut newer: BTreeMap<KeyspaceId, String> = self.progress.loaded.clone();
+        newer.retain(|id, _| id.is_eventual() && header.at < self.progress.base);
+        newer
+    }
+
+    /// The keyspaces to write at a moment, at which the selected one may not exist.
     fn spaces(&self, header: &Header) -> BTreeMap<KeyspaceId, Space> {
         if let Some(spaces) = &self.fixed_spaces {
             return spaces.clone();
         }
         let (only, into) = self.selection.unzip();
-        Plan::of::<S::Error>(header, only, into).unwrap_or_default().spaces
+        let mut spaces = Plan::of::<S::Error>(header, only, into).unwrap_or_default().spaces;
+        let newer: BTreeMap<KeyspaceId, String> = self.newer_eventual(header);
+        spaces.retain(|id, space| {
+            !newer.contains_key(id) && newer.values().all(|name| *name != space.name)
+        });
+        spaces
     }
 
     fn names(&self, header: &Header) -> BTreeMap<KeyspaceId, String> {
@@ -430,7 +458,8 @@ impl<'a, S: Handle> Replay<'a, S> {
     }
 
     async fn reach(&mut self, header: &Header) -> Result<(), Error<S::Error>> {
-        let names: BTreeMap<KeyspaceId, String> = self.names(header);
+        let mut names: BTreeMap<KeyspaceId, String> = self.names(header);
+        names.extend(self.newer_eventual(header));
         if self.is_standby {
             standby::remember(&self.cluster.store, header).await?;
         }
@@ -471,10 +500,12 @@ impl<'a, S: Handle> Replay<'a, S> {
             self.sealed.extend(new.iter().map(|space| space.name.clone()));
             catalog = catalog::keyspaces(&cluster.store).await?.catalog;
         }
+        let newer: BTreeMap<KeyspaceId, String> = self.newer_eventual(header);
         self.save(|progress| {
             progress.until = progress.until.max(header.at);
             progress.owned.extend(spaces.values().map(|it| it.name.clone()));
             progress.loaded.retain(|id, name| spaces.get(id).is_some_and(|it| it.name == *name));
+            progress.loaded.extend(newer);
             progress.targets.retain(|name, _| progress.loaded.values().any(|it| it == name));
         })
         .await?;
@@ -489,6 +520,7 @@ impl<'a, S: Handle> Replay<'a, S> {
                 && self.progress.loaded.values().all(|it| it != name)
         });
         for name in outdated {
+            self.grants.save(&cluster.store, &name).await?;
             catalog = self.change(KeyspaceChange::Purge(name)).await?;
         }
         let mut ids: BTreeMap<KeyspaceId, KeyspaceId> = BTreeMap::new();
@@ -501,10 +533,11 @@ impl<'a, S: Handle> Replay<'a, S> {
                 let is_sealed = self.protection != Protection::None;
                 catalog = self.change(preparation(&catalog, space, is_sealed)).await?;
             }
+            self.grants.restore(&cluster.store, space).await?;
             ids.insert(space.id, id_of::<S>(&catalog, &space.name)?);
         }
-        let targets: BTreeMap<String, KeyspaceId> =
-            spaces.values().map(|it| (it.name.clone(), ids[&it.id])).collect();
+        let mut targets: BTreeMap<String, KeyspaceId> = self.progress.targets.clone();
+        targets.extend(spaces.values().map(|it| (it.name.clone(), ids[&it.id])));
         crate::etcd::prepare(cluster, targets.get(revision::KEYSPACE).copied(), header).await?;
         if targets != self.progress.targets {
             self.save(|progress| progress.targets = targets).await?;

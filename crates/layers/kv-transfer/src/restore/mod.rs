@@ -205,7 +205,7 @@ impl<'a, S: Handle> Restore<'a, S> {
         let mut replay = Replay::new(cluster, header.cluster, None, Protection::None);
         replay.fixed_spaces = Some(plan.spaces.clone());
         replay.keeps_keys = true;
-        replay.load_base(chain, &|| on_stored(1)).await?;
+        replay.load_base(chain, header.at, &|| on_stored(1)).await?;
         replay.configure(self, &header).await
     }
 

@@ -163,11 +163,12 @@ impl<'a, S: Handle> Job<'a, S> {
                 self.replay.keeps_keys && self.request.existing == Existing::Overwrite;
         }
         self.pass_source_time().await?;
-        let is_source_lost: bool = self.request.mode == Mode::Promote { waits_for_source: false };
         match self.advance().await {
             // No better backup will come, so the standby's keys are the only copy.
             Err(Error::Refused(..))
-                if is_source_lost && self.replay.may_have_stray_writes && !self.has_written =>
+                if self.request.is_source_lost()
+                    && self.replay.may_have_stray_writes
+                    && !self.has_written =>
             {
                 self.keep_stray_writes();
                 self.advance().await?;
@@ -304,10 +305,13 @@ impl<'a, S: Handle> Job<'a, S> {
                 time(position),
                 self.header().time()
             );
-            return refuse(
-                what,
-                "Check the location. To discard the newer data, name the directory and add --at 0s.",
-            );
+            let next: &str = if request.is_source_lost() {
+                "Check the location, or leave it out to promote the standby as it is. To discard the newer data, add \
+                 --at 0s."
+            } else {
+                "Check the location. To discard the newer data, name the directory and add --at 0s."
+            };
+            return refuse(what, next);
         }
         // The newest point would bring back the mistake that the interrupted restore was to undo.
         let goal = (is_chosen || matches!(request.source, Source::File(_))).then_some(at);
@@ -553,7 +557,15 @@ async fn find_point<S: Handle>(
     match &request.source {
         Source::File(path) => Ok(RestorePoint::alone(path.clone(), Reader::open(files, path)?.0)),
         Source::Directory(path, until) => {
-            Ok(RestorePoint::find(files, path, until.unwrap_or(Timestamp::MAX))?)
+            let until: Timestamp = until.unwrap_or(Timestamp::MAX);
+            match RestorePoint::find(files, path, until) {
+                Err(flaw) if request.is_source_lost() && request.selection().is_none() => {
+                    let point =
+                        standby::continued_point(&cluster.store, (files, path), until).await?;
+                    Ok(point.ok_or(flaw)?)
+                }
+                found => Ok(found?),
+            }
         }
         Source::Lost => standby::reached_point(&cluster.store).await,
     }

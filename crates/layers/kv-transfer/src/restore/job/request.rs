@@ -97,6 +97,11 @@ impl Request {
         Some((self.only.as_deref().unwrap_or(DEFAULT_NAME), into))
     }
 
+    /// Returns whether this is a promotion that expects no further files from the source.
+    pub(super) fn is_source_lost(&self) -> bool {
+        self.mode == Mode::Promote { waits_for_source: false }
+    }
+
     /// The directory with the change files; empty if there is none.
     pub(super) fn directory(&self) -> &Path {
         if let Source::Directory(path, _) = &self.source { path } else { Path::new("") }

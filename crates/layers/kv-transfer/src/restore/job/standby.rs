@@ -1,6 +1,6 @@
 //! The steps that only a standby has: following new files, and taking over from the follower.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use kv_router::Call;
@@ -10,7 +10,9 @@ use kv_types::id::Timestamp;
 use super::{Job, Source, Stage, find_point};
 use crate::Error;
 use crate::chain::{Chain, Shelf};
-use crate::continuous::{ChangeFile, Progress, RestorePoint, standby};
+use crate::continuous::{
+    ChangeFile, Progress, RestorePoint, second_writer_since, shortly_before, standby,
+};
 use crate::file::{Files, Flaw, time};
 use crate::restore::refuse;
 
@@ -134,7 +136,9 @@ impl<S: Handle> Job<'_, S> {
     /// Gives up the reload that would remove what clients may have written.
     pub(super) fn keep_stray_writes(&mut self) {
         self.replay.may_have_stray_writes = false;
-        self.warn(&format!("{STRAY_WRITES}; without an intact backup, their writes stay"));
+        self.warn(&format!(
+            "{STRAY_WRITES}; it cannot be reloaded from intact files, so their writes stay"
+        ));
     }
 
     pub(super) async fn check_other_cluster(&self) -> Result<(), Error<S::Error>> {
@@ -159,13 +163,15 @@ impl<S: Handle> Job<'_, S> {
         }
         // Before the follower is stopped, which a refusal would leave stopped.
         self.pass_source_time().await?;
+        // The new goal is stored only with the first change, or a refused promotion would bind all later runs to it.
         let goal = self.replay.progress.goal;
+        self.replay.read_progress().await?;
         // The follower may record progress between this run's read and its write.
         while let Err(error) = self.replay.take_over().await {
             let Error::Fenced = error else { return Err(error) };
             self.replay.read_progress().await?;
-            self.replay.replace_goal(goal);
         }
+        self.replay.replace_goal(goal);
         if let Source::Lost = self.request.source {
             self.finish_staged_file().await?;
         }
@@ -227,12 +233,41 @@ pub(super) async fn reached_point<S: Handle>(store: &S) -> Result<RestorePoint, 
     };
     let Some(header) = standby::header(store, position).await? else {
         return refuse(
-            "this is an interrupted restore, or a standby whose follower is older than 0.5.0"
-                .into(),
-            "Name the location of the backups, or keep only the keys with 'kv restore --abandon'.",
+            format!(
+                "this is an interrupted restore, or a standby of 0.4.0, so its users and indexes are only in the \
+                 backup or change file of {}",
+                time(position)
+            ),
+            "Name a location with that file. If it is lost, 'kv restore --abandon' keeps the keys, but no users, \
+             indexes or settings.",
         );
     };
     Ok(RestorePoint::alone(PathBuf::new(), header))
+}
+
+/// The last point up to `until` to which change files alone lead a standby of 0.4.0. Such a standby has stored no
+/// header, so it needs one from a file, but it does not need the backups that it has already loaded.
+pub(super) async fn continued_point<S: Handle>(
+    store: &S,
+    (files, directory): (&dyn Files, &Path),
+    until: Timestamp,
+) -> Result<Option<RestorePoint>, S::Error> {
+    let Some((progress, _)) = Progress::read(store, None).await? else { return Ok(None) };
+    let Some(position) = progress.at.filter(|at| *at <= until) else { return Ok(None) };
+    if standby::header(store, position).await?.is_some() {
+        return Ok(None);
+    }
+    let find = || -> Option<RestorePoint> {
+        let listed = ChangeFile::list(files, directory, shortly_before(position)).ok()?;
+        if second_writer_since(&listed).is_some() {
+            return None;
+        }
+        let changes = ChangeFile::between(files, directory, position, until).ok()?;
+        let last = changes.last().or_else(|| listed.iter().find(|file| file.to == position))?;
+        let header = last.open(files, progress.source).ok()?.header;
+        Some(RestorePoint { changes, ..RestorePoint::alone(PathBuf::new(), header) })
+    };
+    Ok(find())
 }
 
 pub(super) fn not_a_standby<T, E>() -> Result<T, Error<E>> {
