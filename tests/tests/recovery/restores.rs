@@ -202,13 +202,21 @@ fn back_up(source: &Cluster, directory: &Path) -> PathBuf {
 fn a_reload_from_an_older_backup_keeps_the_newer_eventual_keyspaces() {
     let ((source, backups), standby) = (continuous_source(), small());
     script(&source, "keyspace create early --eventual --replicas 1\nuse early\nput a old\n");
+    script(&source, "keyspace create now-strict --eventual --replicas 1\n");
+    script(&source, "keyspace create late\nkeyspace create later-eventual\n");
     back_up(&source, backups.path());
+    script(&source, "keyspace drop now-strict --yes\nkeyspace drop late --yes\n");
+    script(
+        &source,
+        "keyspace create now-strict\nuse now-strict\nput c 1\nuse later-eventual\nput d 1\n",
+    );
     script(&source, "put strict 1\nuse early\nput a new\n");
     script(&source, "keyspace create late --eventual --replicas 1\nuse late\nput b new\n");
     await_restore_point(&source);
     let newest = back_up(&source, backups.path());
     let point = await_restore_point(&source);
-    script(&source, "put mistake 1\n");
+    script(&source, "put mistake 1\nkeyspace drop later-eventual --yes\n");
+    script(&source, "keyspace create later-eventual --eventual --replicas 1\n");
     await_restore_point(&source);
     follow(&standby, backups.path()).kill();
     drop(source);
@@ -219,6 +227,8 @@ fn a_reload_from_an_older_backup_keeps_the_newer_eventual_keyspaces() {
     standby.kv("keys").succeeds().prints("strict\n");
     standby.kv("--keyspace early get a").succeeds().prints("new\n");
     standby.kv("--keyspace late get b").succeeds().prints("new\n");
+    standby.kv("--keyspace now-strict get c").succeeds().prints("1\n");
+    standby.kv("--keyspace later-eventual get d").succeeds().prints("1\n");
     standby.kv("--keyspace late put c 1").succeeds();
 }
 
@@ -256,6 +266,39 @@ fn a_reload_keeps_the_grants_of_the_standby_on_the_same_keyspaces() {
     standby.kv(&promote).arg(backups.path()).succeeds();
     standby.kv("--keyspace carts get cart").exits(1);
     assert_eq!(roles(), expected);
+}
+
+#[test]
+#[ignore = "slow"]
+fn an_interrupted_reload_keeps_the_grants_unless_their_role_was_replaced() {
+    let ((source, backups), standby) = (continuous_source(), small());
+    fill(&source);
+    back_up(&source, backups.path());
+    script(&source, "keyspace create late\n");
+    let point = await_restore_point(&source);
+    script(&source, "put mistake 1\n");
+    await_restore_point(&source);
+    follow(&standby, backups.path()).kill();
+    script(&standby, "role add app\nrole grant app read late\n");
+    script(&standby, "role add other\nrole grant other read late\n");
+    let roles = || standby.kv("role list").succeeds().stdout;
+
+    let options =
+        format!("--timeout 60 restore --promote --source-lost --allow-wider-access --at {point}");
+    let promote = || standby.kv(&options).arg(backups.path());
+    let mut first =
+        Process::start_with_output(promote().into_command(), &standby.path("first.log"));
+    wait::until("the keyspace is purged", || (!roles().contains("late")).then_some(()));
+    first.kill();
+    script(
+        &standby,
+        "role remove other\nrole add other\nuser add eve --no-password --role other\n",
+    );
+
+    promote().succeeds();
+    let roles = roles();
+    let granted = Vec::from_iter(roles.lines().filter(|line| line.contains("late")));
+    assert!(matches!(granted[..], [line] if line.starts_with("app ")), "{roles}");
 }
 
 /// Writes enough keys that a restore of them can be interrupted.

@@ -63,6 +63,8 @@ pub struct Replay<'a, S> {
     /// The keyspaces that this run has sealed.
     sealed: BTreeSet<String>,
     grants: Grants,
+    /// The keyspaces that the source had at [`Progress::base`], if a reload from an older backup has looked them up.
+    keyspaces_at_base: Option<BTreeSet<KeyspaceId>>,
 }
 
 impl<'a, S: Handle> Replay<'a, S> {
@@ -88,6 +90,7 @@ impl<'a, S: Handle> Replay<'a, S> {
             fence: None,
             sealed: BTreeSet::new(),
             grants: Grants::default(),
+            keyspaces_at_base: None,
         }
     }
 
@@ -197,13 +200,21 @@ impl<'a, S: Handle> Replay<'a, S> {
         on_record: impl Fn() + Sync,
     ) -> Result<(), Error<S::Error>> {
         let target: Timestamp = point.header.at;
-        let is_reachable =
-            |_: &Timestamp| self.progress.until <= target && !self.may_have_stray_writes;
+        if self.is_standby && self.has_begun() {
+            self.grants = Grants::of_standby(&self.cluster.store).await?;
+        }
+        // After an interrupted reload, the eventual keyspaces may be ahead of the position.
+        let is_reachable = |at: &Timestamp| {
+            self.progress.until <= target
+                && (self.progress.base <= target || *at == target)
+                && !self.may_have_stray_writes
+        };
         let direct: Option<Vec<ChangeFile>> = match self.progress.at.filter(is_reachable) {
             Some(at) => self.intact_run(files, directory, [at, target])?,
             None => None,
         };
         let changes: Vec<ChangeFile> = if let Some(changes) = direct {
+            self.find_keyspaces_at_base(files, self.progress.at.unwrap_or_default(), &changes)?;
             self.take_over().await?;
             changes
         } else {
@@ -216,14 +227,37 @@ impl<'a, S: Handle> Replay<'a, S> {
                 point = RestorePoint { source_lag_ms: point.source_lag_ms, ..intact };
             }
             let base = Chain::open(files, &point.base)?.with_source_lag(point.source_lag_ms);
-            let loaded = self.load_base(base, target, &on_record).await;
+            self.find_keyspaces_at_base(files, base.header.at, &point.changes)?;
+            let loaded = self.load_base(base, &on_record).await;
             loaded.inspect_err(|_| self.sealed.clear())?;
             point.changes
         };
         for file in &changes {
             self.apply(files, file, &on_record).await?;
         }
-        self.grants = Grants::default();
+        // Without a base, a reload of the eventual keyspaces is still unfinished.
+        if self.progress.base != Timestamp(0) {
+            self.grants.clear(&self.cluster.store).await?;
+        }
+        Ok(())
+    }
+
+    /// Looks up which keyspaces exist when a route passes the backup that the eventual keyspaces came from.
+    fn find_keyspaces_at_base(
+        &mut self,
+        files: &dyn Files,
+        start: Timestamp,
+        changes: &[ChangeFile],
+    ) -> Result<(), Flaw> {
+        if start >= self.progress.base {
+            return Ok(());
+        }
+        let mut ids: BTreeSet<KeyspaceId> = BTreeSet::new();
+        if let Some(file) = changes.iter().find(|file| file.to >= self.progress.base) {
+            let header: Header = file.open(files, self.progress.source)?.header;
+            ids.extend(header.keyspaces.iter().map(|space| space.id));
+        }
+        self.keyspaces_at_base = Some(ids);
         Ok(())
     }
 
@@ -262,19 +296,15 @@ impl<'a, S: Handle> Replay<'a, S> {
         !file.has_patches || self.progress.until <= file.from || self.progress.until == file.to
     }
 
-    /// Loads a backup on the way to the restore point `target`.
     pub(crate) async fn load_base(
         &mut self,
         mut chain: Chain,
-        target: Timestamp,
         on_record: &impl Fn(),
     ) -> Result<(), Error<S::Error>> {
         let used = if self.keeps_keys { BTreeSet::new() } else { self.progress.owned.clone() };
-        self.grants.track(&self.progress.loaded);
+        self.track_grants().await?;
         (self.progress.at, self.progress.until) = Default::default();
-        let is_base_usable: bool = self.progress.base <= target;
-        self.progress.loaded =
-            if is_base_usable { self.newer_eventual(&chain.header) } else { BTreeMap::new() };
+        self.progress.loaded = self.newer_eventual(&chain.header);
         if self.progress.loaded.is_empty() {
             self.progress.base = chain.header.at;
         }
@@ -317,6 +347,18 @@ impl<'a, S: Handle> Replay<'a, S> {
         self.reach(&chain.header).await
     }
 
+    /// Must precede a reload, which forgets which keyspace of the source each of ours is.
+    async fn track_grants(&mut self) -> Result<(), Error<S::Error>> {
+        if self.progress.loaded.is_empty() {
+            return Ok(());
+        }
+        // Only the owner of the seal may store them.
+        if self.is_standby {
+            self.take_over().await?;
+        }
+        Ok(self.grants.track(&self.cluster.store, &self.progress).await?)
+    }
+
     /// A reload may come to the same file again, and must then apply all its patches.
     async fn forget_patches(&self) -> Result<(), Error<S::Error>> {
         let Some(fence) = &self.fence else { return Ok(()) };
@@ -332,11 +374,11 @@ impl<'a, S: Handle> Replay<'a, S> {
         header: &Header,
         on_record: &(impl Fn() + Sync),
     ) -> Result<(), Error<S::Error>> {
-        self.grants.track(&self.progress.loaded);
+        self.track_grants().await?;
         self.progress.base = Timestamp(0);
         self.progress.loaded.retain(|id, _| !id.is_eventual());
         let mut loader = self.prepare(header).await?;
-        self.grants = Grants::default();
+        self.grants.clear(&self.cluster.store).await?;
         self.reach(header).await?;
         while let Some((key, record)) = chain.next_record()? {
             if key.keyspace.is_eventual() {
@@ -436,6 +478,8 @@ impl<'a, S: Handle> Replay<'a, S> {
     fn newer_eventual(&self, header: &Header) -> BTreeMap<KeyspaceId, String> {
         let mut newer: BTreeMap<KeyspaceId, String> = self.progress.loaded.clone();
         newer.retain(|id, _| id.is_eventual() && header.at < self.progress.base);
+        // Any other one would take the name of a keyspace that is still needed.
+        newer.retain(|id, _| self.keyspaces_at_base.as_ref().is_none_or(|ids| ids.contains(id)));
         newer
     }
 
@@ -520,7 +564,7 @@ impl<'a, S: Handle> Replay<'a, S> {
                 && self.progress.loaded.values().all(|it| it != name)
         });
         for name in outdated {
-            self.grants.save(&cluster.store, &name).await?;
+            self.grants.save(&cluster.store, id_of::<S>(&catalog, &name)?).await?;
             catalog = self.change(KeyspaceChange::Purge(name)).await?;
         }
         let mut ids: BTreeMap<KeyspaceId, KeyspaceId> = BTreeMap::new();
@@ -533,8 +577,9 @@ impl<'a, S: Handle> Replay<'a, S> {
                 let is_sealed = self.protection != Protection::None;
                 catalog = self.change(preparation(&catalog, space, is_sealed)).await?;
             }
-            self.grants.restore(&cluster.store, space).await?;
-            ids.insert(space.id, id_of::<S>(&catalog, &space.name)?);
+            let target: KeyspaceId = id_of::<S>(&catalog, &space.name)?;
+            self.grants.restore(&cluster.store, space.id, (target, &space.name)).await?;
+            ids.insert(space.id, target);
         }
         let mut targets: BTreeMap<String, KeyspaceId> = self.progress.targets.clone();
         targets.extend(spaces.values().map(|it| (it.name.clone(), ids[&it.id])));

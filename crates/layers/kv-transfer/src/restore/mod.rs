@@ -9,7 +9,7 @@ mod resume;
 mod tables;
 mod target;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 use kv_sql::keyspaces::is_marker;
@@ -117,7 +117,7 @@ impl<'a, S: Handle> Restore<'a, S> {
         on_record: impl Fn(),
     ) -> Result<Self, Error<S::Error>> {
         let Self { indexes, catalog, mut tables, .. } =
-            Self::check_header(cluster, (&chain.header, plan), resumes).await?;
+            Self::check_header(cluster, (&chain.header, plan), resumes, &BTreeSet::new()).await?;
         let store: &S = &cluster.store;
         let now_ms: u64 = ImportOptions::now(store, KeyspaceId::DEFAULT).await?.now_ms;
         let mut expired_count = 0;
@@ -137,15 +137,17 @@ impl<'a, S: Handle> Restore<'a, S> {
         Ok(Self { key_count, expired_count, indexes, cluster, plan, catalog, tables })
     }
 
-    /// The checks that need no keys. They are enough for a standby, which has its keys already.
+    /// The checks that need no keys. They are enough for a standby, which has its keys already. The `owned`
+    /// keyspaces are not checked, because the restore replaces any that no longer fits.
     pub async fn check_header(
         cluster: &'a Cluster<S>,
         (header, plan): (&Header, &'a Plan),
         resumes: bool,
+        owned: &BTreeSet<String>,
     ) -> Result<Self, Error<S::Error>> {
         let store: &S = &cluster.store;
         let catalog: Catalog = catalog::keyspaces(store).await?.catalog;
-        for space in plan.spaces.values() {
+        for space in plan.spaces.values().filter(|space| !owned.contains(&space.name)) {
             check_target(cluster, &catalog, space, resumes).await?;
         }
         let indexes = missing_indexes(cluster, &catalog, header, plan).await?;
@@ -205,7 +207,7 @@ impl<'a, S: Handle> Restore<'a, S> {
         let mut replay = Replay::new(cluster, header.cluster, None, Protection::None);
         replay.fixed_spaces = Some(plan.spaces.clone());
         replay.keeps_keys = true;
-        replay.load_base(chain, header.at, &|| on_stored(1)).await?;
+        replay.load_base(chain, &|| on_stored(1)).await?;
         replay.configure(self, &header).await
     }
 

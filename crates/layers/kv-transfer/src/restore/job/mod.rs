@@ -11,6 +11,7 @@
 mod request;
 mod standby;
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use kv_router::Call;
@@ -153,7 +154,10 @@ impl<'a, S: Handle> Job<'a, S> {
         if self.replay.may_have_stray_writes && self.request.mode != Mode::Restore {
             match self.request.source {
                 Source::Lost => self.keep_stray_writes(),
-                _ => self.warn(&format!("{}; reloading it once", standby::STRAY_WRITES)),
+                _ => self.warn(&format!(
+                    "{}; reloading it once if the files allow",
+                    standby::STRAY_WRITES
+                )),
             }
         }
         if !self.is_continuous {
@@ -189,7 +193,9 @@ impl<'a, S: Handle> Job<'a, S> {
             self.pass_source_time().await?;
         }
         // Only now, because a reload drops the indexes that an earlier run has built.
-        let mut restore = Restore::check_header(self.cluster, (header, &self.plan), true).await?;
+        let mut restore =
+            Restore::check_header(self.cluster, (header, &self.plan), true, &BTreeSet::new())
+                .await?;
         if let Some(tables) = self.tables.take() {
             restore.tables = tables;
         }
@@ -352,9 +358,9 @@ impl<'a, S: Handle> Job<'a, S> {
         self.begin(Stage::Checking);
         let mut restore: Restore<'_, S>;
         if self.is_continuous {
-            let has_begun = self.replay.has_begun();
-            restore =
-                Restore::check_header(cluster, (self.header(), &self.plan), has_begun).await?;
+            let (has_begun, owned) = (self.replay.has_begun(), &self.replay.progress.owned);
+            restore = Restore::check_header(cluster, (self.header(), &self.plan), has_begun, owned)
+                .await?;
             // A standby has read most files already.
             if self.replay.position().is_some() && request.mode != Mode::Restore {
                 return Ok(());

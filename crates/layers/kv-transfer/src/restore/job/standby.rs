@@ -24,7 +24,7 @@ pub const SILENCE_MAX: Duration = Duration::from_secs(45);
 const EVENTUAL_INTERVAL: Duration = Duration::from_secs(60);
 /// The beginning of the warnings for a standby that is not known to have been sealed from the start.
 pub(super) const STRAY_WRITES: &str =
-    "if release 0.4.0 set this standby up, clients could write to it";
+    "this standby may be from release 0.4.0, which let clients write to it";
 
 impl<S: Handle> Job<'_, S> {
     /// The last restore point that was reached; none during a reload.
@@ -251,23 +251,29 @@ pub(super) async fn continued_point<S: Handle>(
     store: &S,
     (files, directory): (&dyn Files, &Path),
     until: Timestamp,
-) -> Result<Option<RestorePoint>, S::Error> {
+) -> Result<Option<RestorePoint>, Error<S::Error>> {
     let Some((progress, _)) = Progress::read(store, None).await? else { return Ok(None) };
     let Some(position) = progress.at.filter(|at| *at <= until) else { return Ok(None) };
     if standby::header(store, position).await?.is_some() {
         return Ok(None);
     }
-    let find = || -> Option<RestorePoint> {
-        let listed = ChangeFile::list(files, directory, shortly_before(position)).ok()?;
-        if second_writer_since(&listed).is_some() {
-            return None;
-        }
-        let changes = ChangeFile::between(files, directory, position, until).ok()?;
-        let last = changes.last().or_else(|| listed.iter().find(|file| file.to == position))?;
-        let header = last.open(files, progress.source).ok()?.header;
-        Some(RestorePoint { changes, ..RestorePoint::alone(PathBuf::new(), header) })
-    };
-    Ok(find())
+    let listed = ChangeFile::list(files, directory, shortly_before(position))?;
+    if second_writer_since(&listed).is_some() {
+        return Ok(None);
+    }
+    let changes = ChangeFile::between(files, directory, position, until)
+        .or_else(stop_earlier::<_, S::Error>)?;
+    for file in &changes {
+        file.verify(files, progress.source).or_else(stop_earlier::<_, S::Error>)?;
+    }
+    let last = changes.last().or_else(|| listed.iter().find(|file| file.to == position));
+    let header = last.and_then(|file| Some(file.open(files, progress.source).ok()?.header));
+    Ok(header.map(|header| RestorePoint { changes, ..RestorePoint::alone(PathBuf::new(), header) }))
+}
+
+/// The flaw of a change file after the position names a point that has all that the standby has.
+fn stop_earlier<T, E>(Flaw(what): Flaw) -> Result<T, Error<E>> {
+    refuse(what, "Add that --at to promote the standby without the later changes.")
 }
 
 pub(super) fn not_a_standby<T, E>() -> Result<T, Error<E>> {
