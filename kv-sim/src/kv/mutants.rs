@@ -413,7 +413,7 @@ pub(super) const ALL: &[Mutant] = mutants! {
     Core::ConfirmationIgnoresGrant: "zoo/frozen-reads", 4, "strict-serializability";
     Core::SealIgnoresTransactions: "recovery/bucket", 0, "restore-points";
     Transfer::OlderPointRestored: "recovery/bucket", 2, "restore-points";
-    Core::OlderSessionPassesSeal: "recovery/bucket", 5, "restore-points";
+    Core::OlderSessionPassesSeal: "recovery/bucket", 0, "restore-points";
     Core::SealDropsCommits: "recovery/bucket", 0, "restore-points";
     Core::NodesComparedByNumber: "recovery/bucket", 6, "restore-points";
     Core::PatchIgnoresTtl: "recovery/bucket", 0, "restore-points";
@@ -424,7 +424,7 @@ pub(super) const ALL: &[Mutant] = mutants! {
     Transfer::RecordComparedByOrder: "recovery/bucket", 4, "restore-points";
     Transfer::ForkWithoutClear: "recovery/bucket", 1, "restore-points";
     Transfer::EmptyBeforeSeal: "recovery/bucket", 1, "restore-points";
-    Transfer::ResumeMergesBackups: "recovery/bucket", 1, "restore-points";
+    Transfer::ResumeMergesBackups: "recovery/bucket", 5, "restore-points";
     Transfer::FieldExpiryLost: "recovery/bucket", 0, "restore-points";
     Transfer::PatchOnLaterBase: "recovery/bucket", 114, "restore-points";
     Transfer::EtcdMarginMissing: "etcd/restores", 0, "etcd";
