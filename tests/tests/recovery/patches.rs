@@ -41,13 +41,13 @@ fn change_files_hold_only_the_changed_elements_of_large_values() {
     for round in ["1", "2", "3"] {
         let before = size();
         assert_eq!(redis.ask(&["EVAL", CHANGE, "0", round]), ["OK"]);
-        // No file with patches starts at such a backup.
-        source.kv("backup --full").arg(backups.path()).succeeds();
         await_restore_point(&source);
         growths.push(size() - before);
     }
     // A runner that a busy machine has interrupted starts again with whole values.
     assert!(growths.iter().any(|bytes| *bytes < 10_000), "{growths:?}");
+    source.kv("backup --full").arg(backups.path()).succeeds();
+    assert_eq!(redis.ask(&["EVAL", CHANGE, "0", "4"]), ["OK"]);
     let expected = export(&source, "");
     standby.kv("restore --promote").arg(backups.path()).succeeds();
     standby.kv("restore --only default --into again").arg(backups.path()).succeeds();

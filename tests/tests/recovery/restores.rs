@@ -199,6 +199,26 @@ fn back_up(source: &Cluster, directory: &Path) -> PathBuf {
 }
 
 #[test]
+fn change_files_continue_a_manual_backup() {
+    let ((source, backups), target) = (continuous_source(), small());
+    let changes = || fs::read_dir(backups.path().join("changes")).into_iter().flatten();
+    let has_patches =
+        || changes().any(|it| it.unwrap().file_name().to_str().unwrap().contains("patch"));
+    wait::until("the files have patches", || has_patches().then_some(()));
+    let manual = back_up(&source, backups.path());
+    script(&source, "put later 1\n");
+    await_restore_point(&source);
+    drop(source);
+    let paths = fs::read_dir(backups.path()).unwrap().map(|entry| entry.unwrap().path());
+    paths
+        .filter(|path| path.is_file() && *path != manual)
+        .for_each(|it| fs::remove_file(it).unwrap());
+
+    target.kv("--timeout 60 restore").arg(backups.path()).succeeds();
+    target.kv("keys").succeeds().prints("later\n");
+}
+
+#[test]
 fn a_reload_from_an_older_backup_keeps_the_newer_eventual_keyspaces() {
     let ((source, backups), standby) = (continuous_source(), small());
     script(&source, "keyspace create early --eventual --replicas 1\nuse early\nput a old\n");
@@ -263,14 +283,14 @@ fn a_reload_keeps_the_grants_of_the_standby_on_the_same_keyspaces() {
     // An earlier point replaces all of them, and has another keyspace of this name.
     script(&standby, "role grant app read reused\n");
     let promote = format!("--timeout 60 restore --promote --source-lost --at {point}");
-    standby.kv(&promote).arg(backups.path()).succeeds();
+    standby.kv(&promote).arg(backups.path()).succeeds().says("'reused' was purged with its grants");
     standby.kv("--keyspace carts get cart").exits(1);
     assert_eq!(roles(), expected);
 }
 
 #[test]
 #[ignore = "slow"]
-fn an_interrupted_reload_keeps_the_grants_unless_their_role_was_replaced() {
+fn an_interrupted_reload_keeps_grants_visible_and_revocable() {
     let ((source, backups), standby) = (continuous_source(), small());
     fill(&source);
     back_up(&source, backups.path());
@@ -288,12 +308,10 @@ fn an_interrupted_reload_keeps_the_grants_unless_their_role_was_replaced() {
     let promote = || standby.kv(&options).arg(backups.path());
     let mut first =
         Process::start_with_output(promote().into_command(), &standby.path("first.log"));
-    wait::until("the keyspace is purged", || (!roles().contains("late")).then_some(()));
+    let has_mistake = || standby.client().get("mistake").unwrap().is_some();
+    wait::until("the reload has begun", || (!has_mistake()).then_some(()));
     first.kill();
-    script(
-        &standby,
-        "role remove other\nrole add other\nuser add eve --no-password --role other\n",
-    );
+    standby.kv("role revoke other late").succeeds();
 
     promote().succeeds();
     let roles = roles();

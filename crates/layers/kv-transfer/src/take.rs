@@ -62,7 +62,12 @@ impl<'a, S: Handle> Backup<'a, S> {
                 _ => (None, Some(error)),
             },
         };
-        Ok((Self { cluster, id, hold, attempt_count: 0, at }, unheld))
+        Ok((Self { hold, ..Self::without_hold(cluster, id, at) }, unheld))
+    }
+
+    /// A backup that must finish within the retention period, and that a schedule does not notice.
+    pub fn without_hold(cluster: &'a Cluster<S>, id: ClusterId, at: Option<Timestamp>) -> Self {
+        Self { cluster, id, hold: None, attempt_count: 0, at }
     }
 
     /// Chooses a moment, and builds on the `newest` backup if its chain has room.

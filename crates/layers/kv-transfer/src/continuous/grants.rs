@@ -1,113 +1,66 @@
 //! The target's own grants on the keyspaces that a reload replaces.
 //!
-//! A reload purges a keyspace and creates it again, and a purge deletes its grants. A standby stores them meanwhile,
-//! so that they outlast an interrupted run.
+//! A purge deletes the grants on a keyspace, so a reload keeps one that has any for as long as it can. Grants are never
+//! stored to be given back later: meanwhile, nobody could see or revoke them.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use kv_router::Call;
 use kv_task::{Handle, answer};
-use kv_types::access::{Access, AccessChange, Grant, UserId};
+use kv_types::access::{AccessChange, Grant};
 use kv_types::codec;
 use kv_types::id::KeyspaceId;
 use kv_types::keyspace::KeyspaceChange;
 use kv_types::op::{Key, Value, WriteOp};
-use serde::{Deserialize, Serialize};
 
 use super::{Progress, standby};
 
-/// It is stored, so a new field needs a new format.
-#[derive(Serialize, Deserialize)]
-struct Tracked {
-    /// The keyspace in the target. As long as that exists, its own grants count, so a revocation is never undone.
-    target: KeyspaceId,
-    /// Those that it had when it was purged, each with its role and the members of that role.
-    grants: Vec<(String, BTreeSet<UserId>, Grant)>,
-}
-
+/// Which keyspace of the source each one of the target is, so that another of the same name inherits no grants. The
+/// [`Progress`] forgets that when a reload begins.
 #[derive(Default)]
-pub(super) struct Grants {
-    /// By the id in the source, so that another keyspace of the same name inherits nothing.
-    keyspaces: BTreeMap<KeyspaceId, Tracked>,
+pub(super) struct Origins {
+    /// The ids in the target and in the source, by name.
+    ids: BTreeMap<String, (KeyspaceId, KeyspaceId)>,
     is_stored: bool,
 }
 
-impl Grants {
-    /// Reads what an interrupted reload of a standby has left, and stores all further changes.
+impl Origins {
+    /// Reads what an earlier run of a standby has stored, and stores all further changes.
     pub(super) async fn of_standby<S: Handle>(store: &S) -> Result<Self, S::Error> {
-        let mut grants = Self { keyspaces: BTreeMap::new(), is_stored: true };
-        let Some(key) = stored_key(store).await? else { return Ok(grants) };
+        let mut origins = Self { ids: BTreeMap::new(), is_stored: true };
+        let Some(key) = stored_key(store).await? else { return Ok(origins) };
         let found = answer::found(store.call(Call::Get { key }).await?);
         let decode = |Value::String(value): Value| codec::decode(&value).ok();
-        grants.keyspaces = found.and_then(|found| decode(found.value)).unwrap_or_default();
-        Ok(grants)
+        origins.ids = found.and_then(|found| decode(found.value)).unwrap_or_default();
+        Ok(origins)
     }
 
-    /// Notes the keyspaces that are complete when a reload begins.
+    /// The id in the source of a keyspace of the target.
+    pub(super) fn get(&self, name: &str, target: KeyspaceId) -> Option<KeyspaceId> {
+        self.ids.get(name).filter(|(known, _)| *known == target).map(|(_, source)| *source)
+    }
+
+    /// Notes the keyspaces that are complete.
     pub(super) async fn track<S: Handle>(
         &mut self,
         store: &S,
         progress: &Progress,
     ) -> Result<(), S::Error> {
+        self.ids.retain(|name, _| progress.owned.contains(name));
         for (source, name) in &progress.loaded {
-            let Some(&target) = progress.targets.get(name) else { continue };
-            self.keyspaces.entry(*source).or_insert_with(|| Tracked { target, grants: Vec::new() });
+            self.ids.extend(progress.targets.get(name).map(|id| (name.clone(), (*id, *source))));
         }
         self.store(store).await
     }
 
-    /// Saves the grants on a keyspace of the target that is about to be purged, if it is tracked.
-    pub(super) async fn save<S: Handle>(
+    /// Notes the new id of a keyspace that was created again.
+    pub(super) async fn set<S: Handle>(
         &mut self,
         store: &S,
-        target: KeyspaceId,
+        name: &str,
+        [target, source]: [KeyspaceId; 2],
     ) -> Result<(), S::Error> {
-        let Some(tracked) = self.keyspaces.values_mut().find(|it| it.target == target) else {
-            return Ok(());
-        };
-        let access = answer::access(store.call(Call::Access).await?).access;
-        let is_on_target =
-            |grant: &&Grant| grant.keyspace.as_ref().is_some_and(|it| it.0 == target);
-        tracked.grants.clear();
-        for (role, grants) in &access.roles {
-            for grant in grants.iter().filter(is_on_target) {
-                tracked.grants.push((role.clone(), members(&access, role), grant.clone()));
-            }
-        }
-        self.store(store).await
-    }
-
-    /// Restores the grants of a keyspace of the source, if it has been created again as `target`.
-    pub(super) async fn restore<S: Handle>(
-        &mut self,
-        store: &S,
-        source: KeyspaceId,
-        (target, name): (KeyspaceId, &str),
-    ) -> Result<(), S::Error> {
-        let Some(tracked) = self.keyspaces.get_mut(&source).filter(|it| it.target != target) else {
-            return Ok(());
-        };
-        let access = answer::access(store.call(Call::Access).await?).access;
-        for (role, earlier_members, Grant { right, prefix, .. }) in tracked.grants.clone() {
-            // A role has no id, so new members are the only sign that it is another one of the same name.
-            if access.roles.contains_key(&role)
-                && members(&access, &role).is_subset(&earlier_members)
-            {
-                let grant = AccessChange::SetRight(role, Some(right), name.into(), prefix);
-                let change = KeyspaceChange::Access { change: grant.into(), was_open: false };
-                answer::done(store.call(Call::ChangeKeyspace(change)).await?).result?;
-            }
-        }
-        tracked.target = target;
-        self.store(store).await
-    }
-
-    /// Forgets the keyspaces at the end of a reload.
-    pub(super) async fn clear<S: Handle>(&mut self, store: &S) -> Result<(), S::Error> {
-        if self.keyspaces.is_empty() {
-            return Ok(());
-        }
-        self.keyspaces.clear();
+        self.ids.insert(name.into(), (target, source));
         self.store(store).await
     }
 
@@ -115,7 +68,7 @@ impl Grants {
         if self.is_stored
             && let Some(key) = stored_key(store).await?
         {
-            let value = Value::string(codec::encode(&self.keyspaces));
+            let value = Value::string(codec::encode(&self.ids));
             store.call(Call::Write(WriteOp::Put { key, value })).await?;
         }
         Ok(())
@@ -123,9 +76,22 @@ impl Grants {
 }
 
 async fn stored_key<S: Handle>(store: &S) -> Result<Option<Key>, S::Error> {
-    Ok(standby::home(store).await?.map(|keyspace| Key { keyspace, bytes: "grants".into() }))
+    Ok(standby::home(store).await?.map(|keyspace| Key { keyspace, bytes: "origins".into() }))
 }
 
-fn members(access: &Access, role: &str) -> BTreeSet<UserId> {
-    access.users.iter().filter(|(_, user)| user.roles.contains(role)).map(|(id, _)| *id).collect()
+/// The changes that give a keyspace of this name the grants that it has now.
+pub(super) async fn on_keyspace<S: Handle>(
+    store: &S,
+    name: &str,
+) -> Result<Vec<KeyspaceChange>, S::Error> {
+    let access = answer::access(store.call(Call::Access).await?).access;
+    let mut changes: Vec<KeyspaceChange> = Vec::new();
+    for (role, grants) in &access.roles {
+        for Grant { right, prefix, .. } in grants.iter().filter(|it| it.keyspace_name() == name) {
+            let grant =
+                AccessChange::SetRight(role.clone(), Some(*right), name.into(), prefix.clone());
+            changes.push(KeyspaceChange::Access { change: grant.into(), was_open: false });
+        }
+    }
+    Ok(changes)
 }

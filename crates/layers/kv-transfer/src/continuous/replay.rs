@@ -9,13 +9,13 @@ use std::path::Path;
 use bytes::Bytes;
 use kv_router::{Answer, Call};
 use kv_sql::keyspaces;
-use kv_task::{Handle, catalog};
+use kv_task::{Handle, answer, catalog};
 use kv_types::id::{ClusterId, KeyspaceId, Timestamp};
 use kv_types::keyspace::{Catalog, DEFAULT_NAME, KeyspaceChange, SYSTEM_NAMES};
 use kv_types::op::{Expect, Key, KeyRange, Value, WriteOp, WriteResult};
 use kv_types::{codec, lease, revision};
 
-use super::grants::Grants;
+use super::grants::{self, Origins};
 use super::loader::Loader;
 use super::progress::{Progress, progress_key};
 use super::{
@@ -62,7 +62,13 @@ pub struct Replay<'a, S> {
     fence: Option<Fence>,
     /// The keyspaces that this run has sealed.
     sealed: BTreeSet<String>,
-    grants: Grants,
+    origins: Origins,
+    /// The point that the current route leads to.
+    destination: Timestamp,
+    /// The keyspaces that are kept for their grants, although they are newer than the position.
+    awaited: BTreeSet<String>,
+    /// The keyspaces whose grants a reload has deleted, until the operator is told.
+    pub(crate) lost_grants: Vec<String>,
     /// The keyspaces that the source had at [`Progress::base`], if a reload from an older backup has looked them up.
     keyspaces_at_base: Option<BTreeSet<KeyspaceId>>,
 }
@@ -89,7 +95,10 @@ impl<'a, S: Handle> Replay<'a, S> {
             may_have_stray_writes: false,
             fence: None,
             sealed: BTreeSet::new(),
-            grants: Grants::default(),
+            origins: Origins::default(),
+            destination: Timestamp(0),
+            awaited: BTreeSet::new(),
+            lost_grants: Vec::new(),
             keyspaces_at_base: None,
         }
     }
@@ -200,8 +209,9 @@ impl<'a, S: Handle> Replay<'a, S> {
         on_record: impl Fn() + Sync,
     ) -> Result<(), Error<S::Error>> {
         let target: Timestamp = point.header.at;
-        if self.is_standby && self.has_begun() {
-            self.grants = Grants::of_standby(&self.cluster.store).await?;
+        self.destination = target;
+        if self.is_standby {
+            self.origins = Origins::of_standby(&self.cluster.store).await?;
         }
         // After an interrupted reload, the eventual keyspaces may be ahead of the position.
         let is_reachable = |at: &Timestamp| {
@@ -234,10 +244,6 @@ impl<'a, S: Handle> Replay<'a, S> {
         };
         for file in &changes {
             self.apply(files, file, &on_record).await?;
-        }
-        // Without a base, a reload of the eventual keyspaces is still unfinished.
-        if self.progress.base != Timestamp(0) {
-            self.grants.clear(&self.cluster.store).await?;
         }
         Ok(())
     }
@@ -302,7 +308,7 @@ impl<'a, S: Handle> Replay<'a, S> {
         on_record: &impl Fn(),
     ) -> Result<(), Error<S::Error>> {
         let used = if self.keeps_keys { BTreeSet::new() } else { self.progress.owned.clone() };
-        self.track_grants().await?;
+        self.track_origins().await?;
         (self.progress.at, self.progress.until) = Default::default();
         self.progress.loaded = self.newer_eventual(&chain.header);
         if self.progress.loaded.is_empty() {
@@ -348,7 +354,7 @@ impl<'a, S: Handle> Replay<'a, S> {
     }
 
     /// Must precede a reload, which forgets which keyspace of the source each of ours is.
-    async fn track_grants(&mut self) -> Result<(), Error<S::Error>> {
+    async fn track_origins(&mut self) -> Result<(), Error<S::Error>> {
         if self.progress.loaded.is_empty() {
             return Ok(());
         }
@@ -356,7 +362,7 @@ impl<'a, S: Handle> Replay<'a, S> {
         if self.is_standby {
             self.take_over().await?;
         }
-        Ok(self.grants.track(&self.cluster.store, &self.progress).await?)
+        Ok(self.origins.track(&self.cluster.store, &self.progress).await?)
     }
 
     /// A reload may come to the same file again, and must then apply all its patches.
@@ -374,11 +380,10 @@ impl<'a, S: Handle> Replay<'a, S> {
         header: &Header,
         on_record: &(impl Fn() + Sync),
     ) -> Result<(), Error<S::Error>> {
-        self.track_grants().await?;
+        self.track_origins().await?;
         self.progress.base = Timestamp(0);
         self.progress.loaded.retain(|id, _| !id.is_eventual());
         let mut loader = self.prepare(header).await?;
-        self.grants.clear(&self.cluster.store).await?;
         self.reach(header).await?;
         while let Some((key, record)) = chain.next_record()? {
             if key.keyspace.is_eventual() {
@@ -507,11 +512,8 @@ impl<'a, S: Handle> Replay<'a, S> {
         if self.is_standby {
             standby::remember(&self.cluster.store, header).await?;
         }
-        self.save(|it| {
-            (it.at, it.owned, it.loaded) =
-                (Some(header.at), names.values().cloned().collect(), names)
-        })
-        .await
+        let owned: BTreeSet<String> = names.values().chain(&self.awaited).cloned().collect();
+        self.save(|it| (it.at, it.owned, it.loaded) = (Some(header.at), owned, names)).await
     }
 
     /// Records that a file is about to be applied, and gives the cluster the keyspaces of its moment.
@@ -563,9 +565,10 @@ impl<'a, S: Handle> Replay<'a, S> {
                 && catalog.named(name).is_ok()
                 && self.progress.loaded.values().all(|it| it != name)
         });
+        self.awaited.clear();
         for name in outdated {
-            self.grants.save(&cluster.store, id_of::<S>(&catalog, &name)?).await?;
-            catalog = self.change(KeyspaceChange::Purge(name)).await?;
+            let successor: Option<&Space> = spaces.values().find(|space| space.name == name);
+            catalog = self.retire(catalog, name, successor, header.at).await?;
         }
         let mut ids: BTreeMap<KeyspaceId, KeyspaceId> = BTreeMap::new();
         for space in spaces.values() {
@@ -577,9 +580,7 @@ impl<'a, S: Handle> Replay<'a, S> {
                 let is_sealed = self.protection != Protection::None;
                 catalog = self.change(preparation(&catalog, space, is_sealed)).await?;
             }
-            let target: KeyspaceId = id_of::<S>(&catalog, &space.name)?;
-            self.grants.restore(&cluster.store, space.id, (target, &space.name)).await?;
-            ids.insert(space.id, target);
+            ids.insert(space.id, id_of::<S>(&catalog, &space.name)?);
         }
         let mut targets: BTreeMap<String, KeyspaceId> = self.progress.targets.clone();
         targets.extend(spaces.values().map(|it| (it.name.clone(), ids[&it.id])));
@@ -594,6 +595,57 @@ impl<'a, S: Handle> Replay<'a, S> {
             loader.etcd = header.etcd();
         }
         Ok(loader)
+    }
+
+    /// Purges a keyspace whose keys are outdated, unless that would needlessly delete grants. `successor` is the
+    /// keyspace that has its name at the moment `at`.
+    async fn retire(
+        &mut self,
+        catalog: Catalog,
+        name: String,
+        successor: Option<&Space>,
+        at: Timestamp,
+    ) -> Result<Catalog, Error<S::Error>> {
+        let store: &S = &self.cluster.store;
+        let origin: Option<KeyspaceId> = self.origins.get(&name, id_of::<S>(&catalog, &name)?);
+        let grants =
+            if origin.is_some() { grants::on_keyspace(store, &name).await? } else { Vec::new() };
+        let purge = KeyspaceChange::Purge(name.clone());
+        match successor {
+            _ if grants.is_empty() => self.change(purge).await,
+            // A later file may have it.
+            None if at < self.destination => {
+                self.awaited.insert(name);
+                Ok(catalog)
+            }
+            // The file clears it. Only with all keyspaces does it also say which table definitions go.
+            Some(space)
+                if origin == Some(space.id) && !space.id.is_eventual() && self.is_whole() =>
+            {
+                Ok(catalog)
+            }
+            Some(space) if origin == Some(space.id) => {
+                let catalog: Catalog = self.change(purge).await?;
+                let is_sealed = self.protection != Protection::None;
+                let catalog: Catalog = self.change(preparation(&catalog, space, is_sealed)).await?;
+                for grant in grants {
+                    answer::done(store.call(Call::ChangeKeyspace(grant)).await?)
+                        .result
+                        .map_err(S::Error::from)?;
+                }
+                self.origins.set(store, &name, [id_of::<S>(&catalog, &name)?, space.id]).await?;
+                Ok(catalog)
+            }
+            _ => {
+                self.lost_grants.push(name);
+                self.change(purge).await
+            }
+        }
+    }
+
+    /// Returns whether this restores all keyspaces from a continuous backup.
+    fn is_whole(&self) -> bool {
+        self.selection.is_none() && self.fixed_spaces.is_none()
     }
 
     /// Takes over the seals of an earlier run.
@@ -617,7 +669,7 @@ impl<'a, S: Handle> Replay<'a, S> {
     async fn change(&self, change: KeyspaceChange) -> Result<Catalog, Error<S::Error>> {
         let store: &S = &self.cluster.store;
         // With all keyspaces, change files also say which table definitions go.
-        let is_followed = if self.selection.is_none() && self.fixed_spaces.is_none() {
+        let is_followed = if self.is_whole() {
             catalog::change(store, change).await?
         } else {
             keyspaces::change(store, change).await?

@@ -29,6 +29,8 @@ struct Position {
     idle: Option<(Timestamp, u32)>,
     /// The keys that it has left out; none unless this runner has just written it.
     omitted: Option<Omitted>,
+    /// The version of the catalog before its end was chosen.
+    catalog_version: u64,
 }
 
 impl<S: Handle> Scheduler<S> {
@@ -81,7 +83,14 @@ impl<S: Handle> Scheduler<S> {
         if !is_foreign {
             self.reach(header.wall_ms());
         }
-        Ok(Some(Position { header, lag_ms: 0, is_foreign, idle: None, omitted: None }))
+        Ok(Some(Position {
+            header,
+            lag_ms: 0,
+            is_foreign,
+            idle: None,
+            omitted: None,
+            catalog_version: 0,
+        }))
     }
 
     async fn save_changes(
@@ -114,12 +123,13 @@ impl<S: Handle> Scheduler<S> {
             crate::moment::millis((self.schedule.clock)())
         };
         let from: Timestamp = previous.header.at;
+        let catalog_version: u64 = catalog::keyspaces(&self.cluster.store).await?.catalog.version;
         let header =
             Header { base: Some(from), ..describe(&self.cluster, previous.header.cluster).await? };
         let lag_ms: u64 = Some(clock_ms.saturating_sub(header.at.millis()))
             .filter(|it| *it > LAG_MS_MIN)
             .unwrap_or(0);
-        let basis = self.basis(previous);
+        let basis = self.basis(previous).await?;
         let has_patches = matches!(basis, Basis::Exactly(..));
         let file =
             ChangeFile::new(&self.schedule.directory, [from, header.at], lag_ms, has_patches);
@@ -134,7 +144,14 @@ impl<S: Handle> Scheduler<S> {
 
         let (idle_since, idle_count) = previous.idle.unwrap_or((from, 0));
         let idle: Option<(Timestamp, u32)> = (!has_changes).then_some((idle_since, idle_count + 1));
-        let position = Position { header, lag_ms, is_foreign: false, idle, omitted: Some(omitted) };
+        let position = Position {
+            header,
+            lag_ms,
+            is_foreign: false,
+            idle,
+            omitted: Some(omitted),
+            catalog_version,
+        };
         // The single files are all there, so a restore works without this one.
         if has_changes && idle_count % SPAN_FILES >= SPAN_FILES_MIN {
             _ = self.span(idle_since, previous);
@@ -148,15 +165,25 @@ impl<S: Handle> Scheduler<S> {
     ///
     /// A restore must be able to enter the files from a full backup, and a standby from the last file of another
     /// runner. So the file that spans either has no patches. If two runners miss each other, the audit finds the gap.
-    fn basis<'a>(&self, previous: &'a Position) -> Basis<'a> {
+    async fn basis<'a>(&self, previous: &'a Position) -> Result<Basis<'a>, S::Error> {
         if previous.is_foreign {
-            return Basis::Unknown;
+            return Ok(Basis::Unknown);
         }
         let may_patch = self.schedule.writes_patches && self.state().full_at <= previous.header.at;
-        match &previous.omitted {
-            Some(omitted) if may_patch => Basis::Exactly(&previous.header, omitted),
+        Ok(match &previous.omitted {
+            Some(omitted) if may_patch && !self.may_span_manual_backup(previous).await? => {
+                Basis::Exactly(&previous.header, omitted)
+            }
             _ => Basis::Since(&previous.header),
-        }
+        })
+    }
+
+    /// A manual backup appears in the directory long after its moment, but it takes a hold before that. The hold is
+    /// still there, or its release has changed the catalog.
+    async fn may_span_manual_backup(&self, previous: &Position) -> Result<bool, S::Error> {
+        let catalog = catalog::keyspaces(&self.cluster.store).await?.catalog;
+        let is_held: bool = catalog.holds.iter().any(|hold| hold.lasts_at(previous.header.at));
+        Ok(is_held || catalog.version != previous.catalog_version)
     }
 
     /// Writes one empty file over an idle period, which a restore takes instead of thousands. The single ones are

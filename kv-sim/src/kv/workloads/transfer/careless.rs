@@ -76,7 +76,12 @@ impl Program {
         let tool = self.tool(None);
         let cluster = answer::map(self.store.call(Call::Map).await?).map.cluster;
         let at = self.rng.chance(300_000).then_some(past);
-        let (mut backup, _) = Backup::begin_at(&tool, cluster, at).await?;
+        // Only without a hold can its moment be inside a file with patches.
+        let mut backup = if self.rng.chance(500_000) {
+            Backup::without_hold(&tool, cluster, at)
+        } else {
+            Backup::begin_at(&tool, cluster, at).await?.0
+        };
         let save = async {
             let attempt = backup.attempt(bucket, None).await?;
             let files = bucket.state().files.clone();

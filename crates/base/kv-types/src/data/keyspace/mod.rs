@@ -301,7 +301,8 @@ pub struct Hold {
 }
 
 impl Hold {
-    fn lasts_at(&self, now: Timestamp) -> bool {
+    /// Returns whether it has not run out by that time.
+    pub fn lasts_at(&self, now: Timestamp) -> bool {
         now.millis() < self.renewed.millis() + HOLD_MS
     }
 }

@@ -436,6 +436,11 @@ impl<'a, S: Handle> Job<'a, S> {
         let on_record = self.record_counter();
         let result =
             self.replay.advance(self.files, self.request.directory(), &self.point, on_record).await;
+        for name in std::mem::take(&mut self.replay.lost_grants) {
+            self.warn(&format!(
+                "keyspace '{name}' was purged with its grants, because the backups had another one of that name, or none"
+            ));
+        }
         let is_unchanged =
             before.0.is_some() && before == (self.replay.position(), self.replay.progress.until);
         match result {
