@@ -290,6 +290,34 @@ fn a_reload_keeps_the_grants_of_the_standby_on_the_same_keyspaces() {
 
 #[test]
 #[ignore = "slow"]
+fn a_reload_removes_what_an_interrupted_promotion_has_restored_in_a_keyspace_with_grants() {
+    let ((source, backups), standby) = (continuous_source(), small());
+    script(&source, "keyspace create indexed\nkeyspace create expiring\nuse expiring\nput a 1\n");
+    // Its index takes long enough for the promotion to be interrupted.
+    fill(&source);
+    let point = await_restore_point(&source);
+    script(&source, "keyspace alter expiring --default-ttl 1h\n");
+    script(&source, "use indexed\nindex create later --prefix u/ --field n:text\n");
+    script(&source, "index create last --prefix k --field n:text\n");
+    await_restore_point(&source);
+    follow(&standby, backups.path()).kill();
+    script(&standby, "role add app\nrole grant app read indexed\nrole grant app read expiring\n");
+    let promote = || standby.kv("--timeout 60 restore --promote --source-lost").arg(backups.path());
+    let has_index =
+        || standby.kv("--keyspace indexed index list").succeeds().stdout.contains("later");
+    let mut first =
+        Process::start_with_output(promote().into_command(), &standby.path("first.log"));
+    wait::until("the promotion builds indexes", || has_index().then_some(()));
+    first.kill();
+
+    promote().line(&format!("--at {point}")).succeeds();
+    assert!(!has_index());
+    assert!(!standby.kv("keyspace list").succeeds().stdout.contains("1h"));
+    standby.kv("role list").succeeds().says("indexed").says("expiring");
+}
+
+#[test]
+#[ignore = "slow"]
 fn an_interrupted_reload_keeps_grants_visible_and_revocable() {
     let ((source, backups), standby) = (continuous_source(), small());
     fill(&source);

@@ -11,7 +11,7 @@ use kv_router::{Answer, Call};
 use kv_sql::keyspaces;
 use kv_task::{Handle, answer, catalog};
 use kv_types::id::{ClusterId, KeyspaceId, Timestamp};
-use kv_types::keyspace::{Catalog, DEFAULT_NAME, KeyspaceChange, SYSTEM_NAMES};
+use kv_types::keyspace::{Catalog, DEFAULT_NAME, Keyspace, KeyspaceChange, SYSTEM_NAMES};
 use kv_types::op::{Expect, Key, KeyRange, Value, WriteOp, WriteResult};
 use kv_types::{codec, lease, revision};
 
@@ -618,13 +618,10 @@ impl<'a, S: Handle> Replay<'a, S> {
                 self.awaited.insert(name);
                 Ok(catalog)
             }
-            // The file clears it. Only with all keyspaces does it also say which table definitions go.
-            Some(space)
-                if origin == Some(space.id) && !space.id.is_eventual() && self.is_whole() =>
-            {
-                Ok(catalog)
-            }
             Some(space) if origin == Some(space.id) => {
+                if self.can_be_cleared(catalog.named(&name).map_err(S::Error::from)?).await? {
+                    return Ok(catalog);
+                }
                 let catalog: Catalog = self.change(purge).await?;
                 let is_sealed = self.protection != Protection::None;
                 let catalog: Catalog = self.change(preparation(&catalog, space, is_sealed)).await?;
@@ -641,6 +638,18 @@ impl<'a, S: Handle> Replay<'a, S> {
                 self.change(purge).await
             }
         }
+    }
+
+    /// Returns whether the next file, which deletes the keys of a keyspace, makes it as good as a new one. It does not
+    /// if an interrupted promotion has restored the settings, indexes or feed of a later point.
+    async fn can_be_cleared(&self, keyspace: &Keyspace) -> Result<bool, S::Error> {
+        // Only with all keyspaces does a file also say which table definitions go.
+        if !self.is_whole() || keyspace.id.is_eventual() || !keyspace.settings().is_empty() {
+            return Ok(false);
+        }
+        let schema = self.cluster.schema().await?.schema;
+        let has_index: bool = schema.indexes().any(|it| it.shape.prefix.keyspace == keyspace.id);
+        Ok(!has_index && schema.feed(keyspace.id).is_none())
     }
 
     /// Returns whether this restores all keyspaces from a continuous backup.
