@@ -165,7 +165,7 @@ impl<S: Handle> Scheduler<S> {
     ///
     /// A restore must be able to enter the files from a full backup, and a standby from the last file of another
     /// runner. So the file that spans either has no patches. If two runners miss each other, the audit finds the gap.
-    async fn basis<'a>(&self, previous: &'a Position) -> Result<Basis<'a>, S::Error> {
+    async fn basis<'a>(&self, previous: &'a Position) -> Result<Basis<'a>, Error<S::Error>> {
         if previous.is_foreign {
             return Ok(Basis::Unknown);
         }
@@ -178,12 +178,20 @@ impl<S: Handle> Scheduler<S> {
         })
     }
 
-    /// A manual backup appears in the directory long after its moment, but it takes a hold before that. The hold is
-    /// still there, or its release has changed the catalog.
-    async fn may_span_manual_backup(&self, previous: &Position) -> Result<bool, S::Error> {
+    /// A manual backup takes a hold just before it chooses its moment, and releases it once it is in the directory.
+    async fn may_span_manual_backup(&self, previous: &Position) -> Result<bool, Error<S::Error>> {
         let catalog = catalog::keyspaces(&self.cluster.store).await?.catalog;
-        let is_held: bool = catalog.holds.iter().any(|hold| hold.lasts_at(previous.header.at));
-        Ok(is_held || catalog.version != previous.catalog_version)
+        // An older hold belongs to a reader that has had its moment for a whole file.
+        let mut holds = catalog.holds.iter().filter(|hold| hold.lasts_at(previous.header.at));
+        if holds.any(|hold| Some(hold.from) > previous.header.base) {
+            return Ok(true);
+        }
+        // Listing the directory costs requests, and any release changes the catalog.
+        if catalog.version == previous.catalog_version {
+            return Ok(false);
+        }
+        let (_, shelf) = self.shelf().await?;
+        Ok(shelf.backups.last().is_some_and(|(_, header)| header.at > previous.header.at))
     }
 
     /// Writes one empty file over an idle period, which a restore takes instead of thousands. The single ones are
