@@ -438,7 +438,7 @@ impl<'a, S: Handle> Job<'a, S> {
             self.replay.advance(self.files, self.request.directory(), &self.point, on_record).await;
         for name in std::mem::take(&mut self.replay.lost_grants) {
             self.warn(&format!(
-                "keyspace '{name}' was purged with its grants, because the backups had another one of that name, or none"
+                "keyspace '{name}' was purged with its grants, because the source dropped it or reused its name"
             ));
         }
         let is_unchanged =
