@@ -76,12 +76,7 @@ impl Program {
         let tool = self.tool(None);
         let cluster = answer::map(self.store.call(Call::Map).await?).map.cluster;
         let at = self.rng.chance(300_000).then_some(past);
-        // Only without a hold can its moment be inside a file with patches.
-        let mut backup = if self.rng.chance(500_000) {
-            Backup::without_hold(&tool, cluster, at)
-        } else {
-            Backup::begin_at(&tool, cluster, at).await?.0
-        };
+        let (mut backup, _) = Backup::begin_at(&tool, cluster, at).await?;
         let save = async {
             let attempt = backup.attempt(bucket, None).await?;
             let files = bucket.state().files.clone();
@@ -95,6 +90,34 @@ impl Program {
         let result = save.await;
         backup.end().await;
         result
+    }
+
+    /// Adds a backup from the middle of a file with patches, as if the schedule had not noticed it, and restores the
+    /// end of that file.
+    pub(super) async fn restore_past_unnoticed_backup(
+        &mut self,
+        mut files: Files,
+        file: &kv_transfer::ChangeFile,
+    ) -> Result<(), Failure> {
+        let tool = self.tool(None);
+        let cluster = answer::map(self.store.call(Call::Map).await?).map.cluster;
+        let middle = Timestamp(file.from.0.midpoint(file.to.0));
+        let attempt =
+            Backup::without_hold(&tool, cluster, Some(middle)).attempt(&files, None).await?;
+        let path: PathBuf = directory().join(attempt.header.file_name());
+        let mut content: Vec<u8> = Vec::new();
+        // Nothing holds the versions of that moment.
+        if attempt.save(&mut content, |_| {}).await.is_err() {
+            return Ok(());
+        }
+        files.insert(path, content.into());
+
+        let name: String = format!("past-backup.{}", self.store.now().as_nanos());
+        let source = Source::Directory(directory().into(), Some(file.to));
+        let result =
+            self.restore_and_compare(&files, &request(source, Mode::Restore, [BUSY, &name])).await;
+        self.change(KeyspaceChange::Purge(name)).await?;
+        result.map(drop)
     }
 
     /// Deletes and corrupts some files, but leaves a trace of the restore point `goal`.

@@ -193,6 +193,10 @@ impl Program {
             let reached = Archive::open(&files, directory())?.find(&files, *at)?.header.at;
             self.expect(CHECK, reached == *at, "a restore point cannot be reached");
         }
+        let has_patches = |file: &&ChangeFile| file.path.to_string_lossy().contains("patch");
+        if let Some(file) = changes.iter().filter(|it| new.contains(&it.to)).rfind(has_patches) {
+            self.restore_past_unnoticed_backup(files.clone(), file).await?;
+        }
         // They stop at two points of a round, and pass through the others.
         for at in new.iter().rev().step_by(new.len().div_ceil(2).max(1)).rev() {
             for name in [BUSY, BANK, LEDGER] {
