@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Command, CommandFactory as _};
+use nix::sys::termios::{self, FlushArg};
 use rustyline::completion::{Completer, FilenameCompleter, Pair};
 use rustyline::error::ReadlineError;
 use rustyline::highlight::Highlighter;
@@ -32,19 +33,16 @@ pub(crate) struct Prompt<H: Helper = Words> {
     editor: Editor<H, FileHistory>,
     /// The file that keeps lines between sessions, if there is one.
     history: Option<PathBuf>,
+    /// True if the last line may have asked for a password, which the next one then is if both were pasted.
+    may_expect_password: bool,
 }
 
 impl<H: Helper> Prompt<H> {
     /// Prepares the terminal, with the lines of earlier sessions. `suffix` ends the name of their file.
     pub(crate) fn open(helper: H, suffix: &str) -> Result<Self, ReadlineError> {
-        let config = Config::builder()
-            .max_history_size(HISTORY_LINES_MAX)?
-            .history_ignore_space(true)
-            .completion_type(CompletionType::List)
-            .build();
-        let mut editor = Editor::with_config(config)?;
+        let mut editor = Editor::with_config(config()?)?;
         editor.set_helper(Some(helper));
-        let mut this = Self { editor, history: history_file() };
+        let mut this = Self { editor, history: history_file(), may_expect_password: false };
         this.history.iter_mut().for_each(|path| path.as_mut_os_string().push(suffix));
         if let Some(path) = &this.history
             && path.exists()
@@ -63,9 +61,11 @@ impl<H: Helper> Prompt<H> {
     /// The next line that is typed.
     pub(crate) fn read(&mut self, prompt: &str) -> Result<String, ReadlineError> {
         let line = self.editor.readline(prompt)?;
-        if !may_have_secret(&line) {
+        let has_secret: bool = may_have_secret(&line);
+        if !has_secret && !self.may_expect_password {
             self.editor.add_history_entry(&line)?;
         }
+        self.may_expect_password = has_secret;
         // At once, so that neither a crash nor another session loses it.
         if let Some(path) = &self.history
             && let Err(error) = self.editor.append_history(path)
@@ -73,6 +73,16 @@ impl<H: Helper> Prompt<H> {
             self.forget_file(&error);
         }
         Ok(line)
+    }
+
+    /// Drops the lines that were pasted or typed ahead. Nobody has seen the error of the line before them.
+    pub(crate) fn discard_pending(&mut self, helper: H) -> Result<(), ReadlineError> {
+        // An editor keeps what it has read beyond a line, and only a new one starts without it.
+        let history: FileHistory = std::mem::take(self.editor.history_mut());
+        self.editor = Editor::with_history(config()?, history)?;
+        self.set_helper(helper);
+        termios::tcflush(io::stdin(), FlushArg::TCIFLUSH).map_err(io::Error::from)?;
+        Ok(())
     }
 
     /// Continues without the file, and reports the reason once.
@@ -85,6 +95,11 @@ impl<H: Helper> Prompt<H> {
             ));
         }
     }
+}
+
+fn config() -> Result<Config, ReadlineError> {
+    let builder = Config::builder().max_history_size(HISTORY_LINES_MAX)?;
+    Ok(builder.history_ignore_space(true).completion_type(CompletionType::List).build())
 }
 
 /// No command takes a secret, but people type one behind these words from habit.

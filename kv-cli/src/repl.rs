@@ -48,6 +48,12 @@ enum Ran {
     Astray(ExitCode),
 }
 
+impl Ran {
+    fn is_failure(&self) -> bool {
+        matches!(self, Self::Command(code) | Self::Astray(code) if code.is_failure())
+    }
+}
+
 /// Reads and runs commands until the input ends, or one is `exit`: of a person at the keyboard, or
 /// of a script, which ends at its first error if it is to.
 pub(crate) fn run(session: &mut Session, stops_at_error: bool) -> ExitCode {
@@ -69,13 +75,17 @@ fn talk(session: &mut Session) -> ExitCode {
     let mut block = Block::None;
     loop {
         let text = if matches!(block, Block::None) { "> " } else { " (transaction)> " };
-        match prompt.read(&format!("{}{text}", session.name)) {
-            Ok(typed) => {
-                if let Ran::Exit = run_typed(session, &mut block, &typed) {
-                    break;
-                }
+        let typed = prompt.read(&format!("{}{text}", session.name));
+        let ran = typed.and_then(|typed| {
+            let ran: Ran = run_typed(session, &mut block, &typed);
+            if ran.is_failure() {
+                prompt.discard_pending(prompt::Words::new())?;
             }
-            Err(ReadlineError::Interrupted) => {}
+            Ok(ran)
+        });
+        match ran {
+            Ok(Ran::Exit) => break,
+            Ok(_) | Err(ReadlineError::Interrupted) => {}
             Err(ReadlineError::Eof) => break,
             Err(error) => {
                 return refuse(session, &format!("the input cannot be read: {error}"));
@@ -91,16 +101,13 @@ fn talk(session: &mut Session) -> ExitCode {
 fn run_typed(session: &mut Session, block: &mut Block, typed: &str) -> Ran {
     let mut lines = typed.lines();
     while let Some(line) = lines.next() {
-        match run_line(session, block, line) {
-            Ran::Exit => return Ran::Exit,
-            Ran::Command(code) | Ran::Astray(code)
-                if code.is_failure() && lines.next().is_some() =>
-            {
-                let line = notation::escaped(line);
-                note(session, &format!("stopped at '{line}'; the remaining commands were not run"));
-                break;
-            }
-            Ran::Command(_) | Ran::Astray(_) | Ran::Nothing => {}
+        let ran: Ran = run_line(session, block, line);
+        if ran.is_failure() && lines.next().is_some() {
+            let line = notation::escaped(line);
+            note(session, &format!("stopped at '{line}'; the remaining commands were not run"));
+        }
+        if ran.is_failure() || matches!(ran, Ran::Exit) {
+            return ran;
         }
     }
     Ran::Nothing

@@ -181,6 +181,33 @@ fn lines_that_are_pasted_together_run_up_to_a_mistake() {
 }
 
 #[test]
+#[ignore = "needs script"]
+fn lines_that_arrive_together_without_bracketed_paste_run_up_to_a_mistake() {
+    let cluster = Cluster::start(1);
+    let home = cluster.path("");
+    let mut terminal = Terminal::start(&cluster, &home);
+    terminal.see("kv> ");
+    terminal.press("put a 1\rput b 2\ruser list\rhunter2\rput c 3\r");
+    terminal.see("error");
+    terminal.see("kv> ");
+    terminal.leave();
+    cluster.check_values(&[("a", Some("1")), ("b", Some("2")), ("c", None)]);
+    let history = fs::read_to_string(home.join(".kv_history")).unwrap();
+    assert!(history.contains("put b 2") && !history.contains("hunter2"), "{history}");
+
+    let mut terminal = Terminal::run("sql", &cluster, &home);
+    terminal.see("sql> ");
+    terminal.press(
+        "select 1;\rselect 'sec' || 'ond';\rselect * from missing;\rcreate table t (a text);\r",
+    );
+    terminal.see("second");
+    terminal.see("there is no table");
+    terminal.see("sql> ");
+    terminal.leave();
+    cluster.kv("sql").arg("SELECT * FROM t").exits(2).says("there is no table");
+}
+
+#[test]
 fn exit_code_of_a_script_says_whether_anything_failed() {
     let cluster = Cluster::start(1);
     cluster.kv("").input("begin\nput a 1\nputt a 2\ncommit\nput b 1\n").exits(2);

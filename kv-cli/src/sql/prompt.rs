@@ -50,7 +50,11 @@ pub(super) fn run(mut runner: Runner<'_>, out: &mut dyn Write) -> Result<ExitCod
         match own_command(&text) {
             Some("help") => writeln!(out, "{HELP}")?,
             Some(_) => break,
-            None => _ = runner.script(&text, false, out),
+            None => {
+                if runner.script(&text, false, out).is_failure() {
+                    prompt.discard_pending(Names(Vec::new())).map_err(unusable)?;
+                }
+            }
         }
     }
     Ok(if runner.sql.is_in_transaction() { runner.script(";", true, out) } else { ExitCode::Done })
