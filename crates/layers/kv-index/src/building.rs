@@ -21,6 +21,8 @@ use crate::reading::{Reader, rows};
 
 /// The pause between two looks at a build.
 const PAUSE: Duration = Duration::from_millis(50);
+/// The longest wait for all shards to learn of a drop. One that takes longer is down, and serves no write either.
+const FOLLOW_TIME: Duration = Duration::from_secs(2);
 /// The outages that a build sits out, each as long as the time limit of a call.
 const OUTAGES_MAX: u32 = 8;
 
@@ -75,12 +77,19 @@ pub async fn rebuild<S: Store>(
     complete(store, new, on_progress).await
 }
 
-/// Drops an index. The shards remove its rows in their own time.
+/// Drops an index, and returns when the shards that are available no longer enforce it. They remove its rows in their
+/// own time.
 ///
 /// # Errors
 /// Those of the store, also if there is no such index.
 pub async fn drop<S: Store>(store: &S, keyspace: KeyspaceId, name: &str) -> Result<(), S::Error> {
-    change(store, SchemaChange::Drop(keyspace, name.to_owned())).await
+    change(store, SchemaChange::Drop(keyspace, name.to_owned())).await?;
+    let deadline = store.now() + FOLLOW_TIME;
+    let is_followed = |view: SchemaView| view.followed >= view.schema.version;
+    while store.now() < deadline && !schema(store).await.is_ok_and(is_followed) {
+        store.sleep(PAUSE).await;
+    }
+    Ok(())
 }
 
 /// Takes the steps that an index still needs. Each may be repeated, so an outage only costs time.
