@@ -154,6 +154,7 @@ pub(super) const ALL: &[Mutant] = mutants! {
     Core::OldPassEndsRound: "eventual/mixed", 0, "background-repair";
     Core::FollowedByOneShard: "regression/refusal-by-old-catalog", 12, "keyspace-settings";
     Core::UndropTakesOldest: "values/keyspaces", 0, "catalog";
+    Core::ReplaceDropsGrants: "access/tenants", 0, "rights";
     Core::SweptKeyStillCounts: "values/keyspaces", 0, "size-limits";
     Core::DroppedKeysStay: "values/keyspaces", 0, "durability";
     Core::HoldIgnored: "operations/backup", 0, "backups";

@@ -28,6 +28,8 @@ impl FormatLevel {
     pub const LEASE_CONVERSION: Self = Self(5);
     /// The level from which every new SQL table has the lenient numeric types.
     pub const LENIENT_HASH_TABLES: Self = Self(5);
+    /// The level of [`KeyspaceChange::Replace`](crate::keyspace::KeyspaceChange::Replace).
+    pub const KEYSPACE_REPLACEMENT: Self = Self(5);
 }
 
 impl fmt::Display for FormatLevel {

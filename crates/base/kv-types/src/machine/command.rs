@@ -243,6 +243,9 @@ impl Command {
         match self {
             Self::Level(level) => *level,
             Self::Update { op: WriteOp::Etcd { write, .. }, .. } => write.op.level(),
+            Self::ChangeKeyspace { change: KeyspaceChange::Replace(..), .. } => {
+                FormatLevel::KEYSPACE_REPLACEMENT
+            }
             Self::Noop
             | Self::Write { .. }
             | Self::Meta(_)

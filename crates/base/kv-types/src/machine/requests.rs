@@ -4,6 +4,7 @@
 //! a popped element, is a row until the session has acknowledged it, or it is old.
 
 use alloc::boxed::Box;
+use alloc::string::String;
 use alloc::sync::Arc;
 use core::mem;
 
@@ -108,6 +109,8 @@ impl Machine {
         if let Some(outcome) = self.earlier_outcome(view, &request)? {
             return Ok(outcome);
         }
+        let replaced: Option<String> =
+            if let KeyspaceChange::Replace(name, _) = &change { Some(name.clone()) } else { None };
         let result = if let Err(error) = self.ledger.catalog.admit(&mut change, request.session) {
             Err(error)
         } else if let KeyspaceChange::Schema(change) = change {
@@ -118,8 +121,8 @@ impl Machine {
             let catalog = Arc::make_mut(&mut self.ledger.catalog);
             catalog.change(change).map(|()| catalog.version.into())
         };
-        if let Some(next) =
-            self.ledger.access.as_ref().and_then(|it| it.following(&self.ledger.catalog))
+        if let Some(access) = &self.ledger.access
+            && let Some(next) = access.following(&self.ledger.catalog, replaced.as_deref())
         {
             self.ledger.access = Some(next.into());
         }

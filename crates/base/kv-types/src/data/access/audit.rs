@@ -121,6 +121,9 @@ fn of_keyspace(change: &KeyspaceChange, schema: &Schema, names: Names<'_>) -> Op
             format!("undrop keyspace '{name}' as '{new_name}'")
         }
         KeyspaceChange::Purge(name) => format!("purge keyspace '{name}'"),
+        KeyspaceChange::Replace(name, settings) => {
+            format!("purge and create keyspace '{name}'{}", listed(settings))
+        }
     })
 }
 

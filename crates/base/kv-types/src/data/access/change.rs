@@ -170,12 +170,17 @@ impl Access {
         Ok(next)
     }
 
-    /// The state after a change of the catalog, if that renames or purges the keyspace of a grant.
-    pub(crate) fn following(&self, catalog: &Catalog) -> Option<Self> {
+    /// The state after a change of the catalog, if that renames or purges the keyspace of a grant, or if it has
+    /// `replaced` the keyspace of that name.
+    pub(crate) fn following(&self, catalog: &Catalog, replaced: Option<&str>) -> Option<Self> {
         let mut next: Self = self.clone();
         for grants in next.roles.values_mut() {
             grants.retain_mut(|grant| match &mut grant.keyspace {
                 Some((KeyspaceId::DEFAULT, _)) | None => true,
+                Some((id, name)) if replaced == Some(name) => {
+                    planted!(ReplaceDropsGrants, return false);
+                    catalog.named(name).map(|successor| *id = successor.id).is_ok()
+                }
                 Some((id, name)) => {
                     catalog.get(*id).map(|now| name.clone_from(&now.name)).is_some()
                 }

@@ -529,6 +529,7 @@ impl Judge<'_> {
             | KeyspaceChange::Drop(_)
             | KeyspaceChange::Retire(_)
             | KeyspaceChange::Undrop { .. }
+            | KeyspaceChange::Replace(..)
             | KeyspaceChange::Purge(_) => self.admin(),
             KeyspaceChange::Hold(_) | KeyspaceChange::Release(_) => self
                 .ensure(false, || "the backup permission, or admin access to all keyspaces".into()),

@@ -340,6 +340,9 @@ pub enum KeyspaceChange {
         /// For the first change: true if the cluster was formed open. The leader sets it.
         was_open: bool,
     },
+    /// Purges it and creates it again in one step. Only its grants carry over.
+    #[doc(hidden)]
+    Replace(String, Vec<Setting>),
 }
 
 /// Returns whether a name needs no escapes in commands and URLs.
@@ -373,7 +376,9 @@ impl KeyspaceChange {
                 )));
             }
         }
-        let (Self::Drop(name) | Self::Retire(name) | Self::Purge(name)) = self else {
+        let (Self::Drop(name) | Self::Retire(name) | Self::Purge(name) | Self::Replace(name, _)) =
+            self
+        else {
             return Ok(());
         };
         if !SYSTEM_NAMES.contains(&name.as_str()) {
@@ -389,7 +394,9 @@ impl KeyspaceChange {
     /// If the name or a setting is not allowed.
     pub fn check(&self) -> Result<(), ValueError> {
         let (name, settings): (&str, &[Setting]) = match self {
-            Self::Create(name, settings) | Self::Alter(name, settings) => (name, settings),
+            Self::Create(name, settings)
+            | Self::Alter(name, settings)
+            | Self::Replace(name, settings) => (name, settings),
             Self::Drop(name)
             | Self::Retire(name)
             | Self::Purge(name)
@@ -622,6 +629,13 @@ impl Catalog {
                 {
                     self.named(&name)?;
                 }
+            }
+            KeyspaceChange::Replace(name, settings) => {
+                // On a copy, because the settings may still be rejected.
+                let mut next: Self = self.clone();
+                next.change(KeyspaceChange::Drop(name.clone()))?;
+                next.change(KeyspaceChange::Create(name, settings))?;
+                *self = next;
             }
             KeyspaceChange::Hold(hold) => {
                 self.holds.retain(|old| old.id != hold.id && old.lasts_at(hold.renewed));

@@ -19,7 +19,9 @@ impl KeyspaceChange {
     #[doc(hidden)]
     pub fn seal_owners(&mut self) -> impl Iterator<Item = &mut u64> {
         let mut all: &mut [Setting] = &mut [];
-        if let Self::Create(_, settings) | Self::Alter(_, settings) = self {
+        if let Self::Create(_, settings) | Self::Alter(_, settings) | Self::Replace(_, settings) =
+            self
+        {
             all = settings;
         }
         all.iter_mut().filter_map(|setting| {
@@ -59,15 +61,17 @@ impl Catalog {
         change: &mut KeyspaceChange,
         session: SessionId,
     ) -> Result<(), ValueError> {
-        use KeyspaceChange::{Alter, Create, Drop, Purge, Retire};
-        let (name, settings): (&str, &[Setting]) =
-            if let Create(name, settings) | Alter(name, settings) = change {
-                (name, settings)
-            } else if let Drop(name) | Retire(name) | Purge(name) = change {
-                (name, &[])
-            } else {
-                return Ok(());
-            };
+        use KeyspaceChange::{Alter, Create, Drop, Purge, Replace, Retire};
+        let (name, settings): (&str, &[Setting]) = if let Create(name, settings)
+        | Alter(name, settings)
+        | Replace(name, settings) = change
+        {
+            (name, settings)
+        } else if let Drop(name) | Retire(name) | Purge(name) = change {
+            (name, &[])
+        } else {
+            return Ok(());
+        };
         let existing = self.find(name);
         if settings.iter().any(|setting| setting.is_seal()) {
             let is_eventual = existing.is_some_and(|keyspace| keyspace.id.is_eventual())

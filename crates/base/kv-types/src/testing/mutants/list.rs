@@ -267,6 +267,8 @@ declare_mutants! {
     FollowedByOneShard = "followed-by-one-shard",
     /// Of two keyspaces that were dropped under one name, the earlier one comes back.
     UndropTakesOldest = "undrop-takes-oldest",
+    /// A keyspace that is replaced loses its grants.
+    ReplaceDropsGrants = "replace-drops-grants",
     /// The key of a string that has expired counts towards the size limit for good.
     SweptKeyStillCounts = "swept-key-still-counts",
     /// The sweep of a dropped keyspace removes only what has expired.

@@ -153,6 +153,7 @@ impl Tenant {
                 2 => self.restore().await?,
                 3 => self.refuse_nonsense().await?,
                 4 => self.borrow_session().await,
+                5 => self.replace_keyspace().await?,
                 _ => self.change().await?,
             }
             self.act_as(Caller::Node);
@@ -172,6 +173,12 @@ impl Tenant {
         }
         self.book.on_keyspace_dropped();
         Ok(())
+    }
+
+    /// Unlike a purge, this keeps the grants.
+    async fn replace_keyspace(&self) -> Result {
+        let change = KeyspaceChange::Replace(self.book.name.clone(), Vec::new());
+        self.store.call(Call::ChangeKeyspace(change)).await.map(drop)
     }
 
     /// Removes the user and one of its roles, and brings them back as from a backup.
