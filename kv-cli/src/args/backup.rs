@@ -63,6 +63,9 @@ pub(crate) struct RestoreArgs {
     /// Promote without waiting for the source, and lose the writes that it has not backed up.
     #[arg(long, requires = "promote")]
     pub(crate) source_lost: bool,
+    /// Promote a standby that cannot be reloaded, although it may have accepted writes of clients under 0.4.0.
+    #[arg(long, requires = "source_lost")]
+    pub(crate) allow_stray_writes: bool,
     /// Restore only this keyspace.
     #[arg(long, value_name = "NAME")]
     pub(crate) only: Option<String>,

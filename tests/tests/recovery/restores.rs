@@ -1,8 +1,8 @@
 //! Restores and standbys in the hands of a careless operator.
 
 use std::collections::BTreeSet;
-use std::fs;
 use std::path::{Path, PathBuf};
+use std::{fs, thread};
 
 use kv_tests::cluster::Cluster;
 use kv_tests::process::Process;
@@ -155,7 +155,9 @@ fn a_standby_rejects_writes_and_is_promoted_without_source_or_backups() {
     source.kv("backup --full").arg(directory).succeeds();
     await_restore_point(&source);
     followers[0] = follow(&standby, backups.path());
-    wait::until("the standby has that key", || export(&standby, "--keyspace carts").find("cart"));
+    // The keyspace is missing for a moment during its reload.
+    let has_cart = || standby.kv("--keyspace carts get cart").output().status.success();
+    wait::until("the standby has that key", || has_cart().then_some(()));
 
     let keyspaces = || abandoned.kv("keyspace list").succeeds().stdout;
     wait::until("the other standby has the keyspace", || keyspaces().find("db7"));
@@ -274,11 +276,28 @@ fn a_reload_keeps_the_grants_of_the_standby_on_the_same_keyspaces() {
     script(&source, "use carts\nput cart 1\n");
     back_up(&source, backups.path());
     await_restore_point(&source);
-    let mut follower = follow(&standby, backups.path());
-    let has_cart = || standby.kv("--keyspace carts get cart").output().status.success();
-    wait::until("the standby has the key", || has_cart().then_some(()));
-    follower.kill();
+    let client = standby.client();
+    let mut follower = thread::scope(|scope| {
+        let reload = scope.spawn(|| {
+            let follower = follow(&standby, backups.path());
+            let has_cart = || standby.kv("--keyspace carts get cart").output().status.success();
+            wait::until("the standby has the key", || has_cart().then_some(()));
+            follower
+        });
+        // The follower may be killed at any time, so the grants must never be missing.
+        while !reload.is_finished() {
+            assert_eq!(client.access().unwrap().access.roles["app"].len(), 3);
+        }
+        reload.join().unwrap()
+    });
     assert_eq!(roles(), expected);
+
+    script(&source, "keyspace create passing\n");
+    wait::until("the standby has the keyspace", || client.keyspace("passing").ok());
+    script(&standby, "role grant app read passing\n");
+    script(&source, "keyspace drop passing --yes\n");
+    wait::until("a warning", || follower.log().find("'passing' was purged with its grants"));
+    follower.kill();
 
     // An earlier point replaces all of them, and has another keyspace of this name.
     script(&standby, "role grant app read reused\n");
@@ -289,8 +308,56 @@ fn a_reload_keeps_the_grants_of_the_standby_on_the_same_keyspaces() {
 }
 
 #[test]
+fn a_reload_that_would_delete_grants_waits_for_the_upgrade_to_be_finalized() {
+    let (source, backups) = continuous_source();
+    let standby = Cluster::builder(1).options(&["--shards", "2", "--level", "4"]).start();
+    script(&source, "keyspace create carts --eventual --replicas 1\nuse carts\nput cart old\n");
+    back_up(&source, backups.path());
+    await_restore_point(&source);
+    follow(&standby, backups.path()).kill();
+    script(&standby, "role add app\nrole grant app read carts\n");
+    script(&source, "use carts\nput cart new\n");
+    back_up(&source, backups.path());
+    await_restore_point(&source);
+
+    let promote = || standby.kv("--timeout 60 restore --promote --source-lost").arg(backups.path());
+    promote().exits(4).says("kv cluster upgrade");
+    standby.kv("--keyspace carts get cart").succeeds().prints("old\n");
+    standby.kv("cluster upgrade").succeeds();
+    promote().succeeds();
+    standby.kv("--keyspace carts get cart").succeeds().prints("new\n");
+    standby.kv("role list").succeeds().says("carts");
+}
+
+#[test]
 #[ignore = "slow"]
-fn a_reload_removes_what_an_interrupted_promotion_has_restored_in_a_keyspace_with_grants() {
+fn a_promotion_to_a_later_point_drops_the_unique_index_of_an_interrupted_one() {
+    let ((source, backups), standby) = (continuous_source(), small());
+    fill(&source);
+    script(
+        &source,
+        "hash set u/1 mail a\nindex create mail --prefix u/ --field mail:text --unique\n",
+    );
+    script(&source, "index create slow --prefix k --field n:text\n");
+    await_restore_point(&source);
+    follow(&standby, backups.path()).kill();
+    let promote = || standby.kv("--timeout 60 restore --promote --source-lost").arg(backups.path());
+    let indexes = || standby.kv("index list").succeeds().stdout;
+    let mut first =
+        Process::start_with_output(promote().into_command(), &standby.path("first.log"));
+    wait::until("the promotion builds the last index", || indexes().find("slow"));
+    first.kill();
+
+    script(&source, "index drop mail\nhash set u/2 mail a\n");
+    await_restore_point(&source);
+    promote().succeeds();
+    assert!(!indexes().contains("mail") && indexes().contains("slow"));
+    standby.kv("hash get u/2 mail").succeeds().prints("a\n");
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_reload_removes_what_an_interrupted_promotion_has_restored() {
     let ((source, backups), standby) = (continuous_source(), small());
     script(&source, "keyspace create indexed\nkeyspace create expiring\nuse expiring\nput a 1\n");
     // Its index takes long enough for the promotion to be interrupted.
@@ -298,20 +365,24 @@ fn a_reload_removes_what_an_interrupted_promotion_has_restored_in_a_keyspace_wit
     let point = await_restore_point(&source);
     script(&source, "keyspace alter expiring --default-ttl 1h\n");
     script(&source, "use indexed\nindex create later --prefix u/ --field n:text\n");
-    script(&source, "index create last --prefix k --field n:text\n");
+    script(&source, "feed on\nindex create last --prefix k --field n:text\n");
     await_restore_point(&source);
     follow(&standby, backups.path()).kill();
     script(&standby, "role add app\nrole grant app read indexed\nrole grant app read expiring\n");
+    script(&standby, "index create own --prefix z --field n:text\n");
     let promote = || standby.kv("--timeout 60 restore --promote --source-lost").arg(backups.path());
     let has_index =
         || standby.kv("--keyspace indexed index list").succeeds().stdout.contains("later");
     let mut first =
         Process::start_with_output(promote().into_command(), &standby.path("first.log"));
-    wait::until("the promotion builds indexes", || has_index().then_some(()));
+    let default_indexes = || standby.kv("index list").succeeds().stdout;
+    wait::until("the promotion builds the last index", || default_indexes().find("last"));
     first.kill();
 
     promote().line(&format!("--at {point}")).succeeds();
     assert!(!has_index());
+    assert!(default_indexes().contains("own") && !default_indexes().contains("last"));
+    standby.kv("feed status").exits(1).says("off");
     assert!(!standby.kv("keyspace list").succeeds().stdout.contains("1h"));
     standby.kv("role list").succeeds().says("indexed").says("expiring");
 }
@@ -379,6 +450,25 @@ fn an_interrupted_restore_that_is_resumed_with_a_newer_backup_has_only_that_one(
     target.kv("backup partial.kvb").succeeds().says("only a part of default");
     restore("--resume").succeeds();
     assert!(export(&target, "") == export(&source, ""));
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_resumed_restore_keeps_the_grants_on_its_keyspace() {
+    let ((source, backups), target) = (continuous_source(), small());
+    fill(&source);
+    back_up(&source, backups.path());
+    await_restore_point(&source);
+    script(&target, "keyspace create copy\nrole add app\nrole grant app read copy\n");
+    let restore =
+        || target.kv("--timeout 60 restore --only default --into copy").arg(backups.path());
+    let mut first = Process::start_with_output(restore().into_command(), &target.path("first.log"));
+    let copy = target.client().keyspace("copy").unwrap();
+    wait::until("the first key arrives", || copy.get("k0").unwrap());
+    first.kill();
+
+    restore().arg("--resume").succeeds();
+    target.kv("role list").succeeds().says("copy");
 }
 
 #[test]

@@ -230,6 +230,10 @@ fn a_standby_of_0_4_that_the_last_release_has_followed_is_reloaded_once() {
     standby.stop(0);
     standby.restart(0);
     standby.wait_until_ready();
+    standby
+        .kv("restore --promote --source-lost --allow-wider-access")
+        .exits(2)
+        .says("--allow-stray-writes");
     standby.kv("get stray").succeeds();
 
     let kv = || Command::new(build::directory().join("kv"));

@@ -12,7 +12,7 @@
 
 mod capture;
 mod changed;
-mod grants;
+mod journal;
 mod loader;
 mod patches;
 mod progress;
@@ -26,6 +26,7 @@ use std::path::{Path, PathBuf};
 
 pub(crate) use capture::{Basis, capture};
 pub(crate) use changed::enable_feeds;
+pub(crate) use journal::Undo;
 use kv_types::cluster_time::LAG_MS_MIN;
 use kv_types::id::{ClusterId, KeyspaceId, Timestamp};
 use kv_types::op::Key;

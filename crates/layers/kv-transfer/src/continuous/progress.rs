@@ -12,6 +12,7 @@ use kv_types::{codec, lease, revision};
 use serde::{Deserialize, Serialize};
 
 use super::Selection;
+use super::journal::Journal;
 use crate::cluster::Cluster;
 use crate::load::Fence;
 use crate::restore::id_of;
@@ -125,7 +126,8 @@ pub async fn abandon<S: Handle>(cluster: &Cluster<S>) -> Result<Vec<String>, Err
                 }
                 names.extend(progress.owned);
             }
-            store.call(Call::Write(WriteOp::Delete { key })).await?;
+            store.call(Call::Write(WriteOp::Delete { key: key.clone() })).await?;
+            Journal::delete(store, &key).await?;
         }
     }
     seal::unseal(store, &names.iter().map(String::as_str).collect::<Vec<&str>>()).await?;

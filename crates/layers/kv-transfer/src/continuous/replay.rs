@@ -11,11 +11,12 @@ use kv_router::{Answer, Call};
 use kv_sql::keyspaces;
 use kv_task::{Handle, answer, catalog};
 use kv_types::id::{ClusterId, KeyspaceId, Timestamp};
-use kv_types::keyspace::{Catalog, DEFAULT_NAME, Keyspace, KeyspaceChange, SYSTEM_NAMES};
+use kv_types::keyspace::{Catalog, DEFAULT_NAME, KeyspaceChange, SYSTEM_NAMES};
+use kv_types::level::FormatLevel;
 use kv_types::op::{Expect, Key, KeyRange, Value, WriteOp, WriteResult};
 use kv_types::{codec, lease, revision};
 
-use super::grants::{self, Origins};
+use super::journal::{Journal, Undo};
 use super::loader::Loader;
 use super::progress::{Progress, progress_key};
 use super::{
@@ -26,7 +27,9 @@ use crate::cluster::Cluster;
 use crate::file::{Files, Flaw, Header, Space, time};
 use crate::leased::is_local_state;
 use crate::load::{Fence, Load};
-use crate::restore::{Plan, Restore, Tables, id_of, lifted, preparation, refuse, seal_empty};
+use crate::restore::{
+    Plan, Restore, Tables, id_of, lifted, preparation, refuse, replacement, seal_empty,
+};
 use crate::schedule::request_full_backup;
 use crate::store::ImportOptions;
 use crate::{Error, seal};
@@ -62,7 +65,6 @@ pub struct Replay<'a, S> {
     fence: Option<Fence>,
     /// The keyspaces that this run has sealed.
     sealed: BTreeSet<String>,
-    origins: Origins,
     /// The point that the current route leads to.
     destination: Timestamp,
     /// The keyspaces that are kept for their grants, although they are newer than the position.
@@ -95,7 +97,6 @@ impl<'a, S: Handle> Replay<'a, S> {
             may_have_stray_writes: false,
             fence: None,
             sealed: BTreeSet::new(),
-            origins: Origins::default(),
             destination: Timestamp(0),
             awaited: BTreeSet::new(),
             lost_grants: Vec::new(),
@@ -165,6 +166,7 @@ impl<'a, S: Handle> Replay<'a, S> {
     /// Stops all earlier runs.
     pub async fn take_over(&mut self) -> Result<(), Error<S::Error>> {
         self.save(|_| {}).await?;
+        self.track_origins().await?;
         self.seal_owned().await
     }
 
@@ -210,9 +212,6 @@ impl<'a, S: Handle> Replay<'a, S> {
     ) -> Result<(), Error<S::Error>> {
         let target: Timestamp = point.header.at;
         self.destination = target;
-        if self.is_standby {
-            self.origins = Origins::of_standby(&self.cluster.store).await?;
-        }
         // After an interrupted reload, the eventual keyspaces may be ahead of the position.
         let is_reachable = |at: &Timestamp| {
             self.progress.until <= target
@@ -353,16 +352,39 @@ impl<'a, S: Handle> Replay<'a, S> {
         self.reach(&chain.header).await
     }
 
-    /// Must precede a reload, which forgets which keyspace of the source each of ours is.
-    async fn track_origins(&mut self) -> Result<(), Error<S::Error>> {
-        if self.progress.loaded.is_empty() {
+    async fn journal(&self) -> Result<Journal, S::Error> {
+        match &self.fence {
+            Some(fence) => Journal::read(&self.cluster.store, fence).await,
+            None => Ok(Journal::default()),
+        }
+    }
+
+    /// Does nothing if this restore keeps no record, because no later run continues it then.
+    async fn edit_journal(&self, edit: impl FnOnce(&mut Journal)) -> Result<(), Error<S::Error>> {
+        let Some(fence) = &self.fence else { return Ok(()) };
+        let stored: Journal = self.journal().await?;
+        let mut edited: Journal = stored.clone();
+        edit(&mut edited);
+        if edited == stored { Ok(()) } else { edited.write(&self.cluster.store, fence).await }
+    }
+
+    /// Adds to the journal the keyspaces that a run of 0.5.0 has loaded.
+    async fn track_origins(&self) -> Result<(), Error<S::Error>> {
+        let origins = self.progress.loaded.iter().map(|(id, name)| (name.clone(), *id));
+        self.edit_journal(|journal| journal.origins.extend(origins)).await
+    }
+
+    /// Removes what an interrupted run has configured for another restore point than `at`.
+    async fn undo_configuration(&self, at: Timestamp) -> Result<(), Error<S::Error>> {
+        let Journal { configured_at, undo_log, .. } = self.journal().await?;
+        if undo_log.is_empty() || configured_at == at {
             return Ok(());
         }
-        // Only the owner of the seal may store them.
-        if self.is_standby {
-            self.take_over().await?;
+        let system: KeyspaceId = self.cluster.system_keyspace().await?;
+        for step in undo_log.into_iter().rev() {
+            step.run(&self.cluster.store, system).await?;
         }
-        Ok(self.origins.track(&self.cluster.store, &self.progress).await?)
+        self.edit_journal(|journal| journal.undo_log.clear()).await
     }
 
     /// A reload may come to the same file again, and must then apply all its patches.
@@ -380,7 +402,6 @@ impl<'a, S: Handle> Replay<'a, S> {
         header: &Header,
         on_record: &(impl Fn() + Sync),
     ) -> Result<(), Error<S::Error>> {
-        self.track_origins().await?;
         self.progress.base = Timestamp(0);
         self.progress.loaded.retain(|id, _| !id.is_eventual());
         let mut loader = self.prepare(header).await?;
@@ -458,7 +479,17 @@ impl<'a, S: Handle> Replay<'a, S> {
                 "Run it again with --resume.",
             );
         }
-        restore.configure(&catalog::keyspaces(&self.cluster.store).await?.catalog, header).await
+        let catalog: Catalog = catalog::keyspaces(&self.cluster.store).await?.catalog;
+        if self.fence.is_some() {
+            let mut steps: Vec<Undo> = restore.undo_steps(&catalog, header).await?;
+            self.edit_journal(|journal| {
+                steps.retain(|step| !journal.undo_log.contains(step));
+                journal.undo_log.append(&mut steps);
+                journal.configured_at = header.at;
+            })
+            .await?;
+        }
+        restore.configure(&catalog, header).await
     }
 
     /// Ends the restore. No later run will change the keys.
@@ -473,6 +504,7 @@ impl<'a, S: Handle> Replay<'a, S> {
         // In this order, because resuming would delete what clients have written since.
         if let Some(mut fence) = self.fence.clone() {
             fence.replace(store, None).await?;
+            Journal::delete(store, &fence.key).await?;
         }
         seal::unseal(store, &self.progress.owned.iter().map(String::as_str).collect::<Vec<&str>>())
             .await
@@ -544,8 +576,8 @@ impl<'a, S: Handle> Replay<'a, S> {
                 error => error,
             })?;
             self.sealed.extend(new.iter().map(|space| space.name.clone()));
-            catalog = catalog::keyspaces(&cluster.store).await?.catalog;
         }
+        self.check_replaceable(&spaces, &outdated).await?;
         let newer: BTreeMap<KeyspaceId, String> = self.newer_eventual(header);
         self.save(|progress| {
             progress.until = progress.until.max(header.at);
@@ -556,10 +588,9 @@ impl<'a, S: Handle> Replay<'a, S> {
         })
         .await?;
         self.seal_owned().await?;
-        if catalog.named(lease::KEYSPACE).is_err() {
-            // Saving the progress may have created it.
-            catalog = catalog::keyspaces(&cluster.store).await?.catalog;
-        }
+        self.undo_configuration(header.at).await?;
+        // Seals and settings may have changed, and saving the progress may have created `kv.system`.
+        catalog = catalog::keyspaces(&cluster.store).await?.catalog;
         outdated.retain(|name| {
             !SYSTEM_NAMES.contains(&name.as_str())
                 && catalog.named(name).is_ok()
@@ -570,6 +601,12 @@ impl<'a, S: Handle> Replay<'a, S> {
             let successor: Option<&Space> = spaces.values().find(|space| space.name == name);
             catalog = self.retire(catalog, name, successor, header.at).await?;
         }
+        // Between the purges and the creations, so that no keyspace ever has the origin of another.
+        self.edit_journal(|journal| {
+            journal.origins.retain(|name, _| self.progress.owned.contains(name));
+            journal.origins.extend(spaces.values().map(|space| (space.name.clone(), space.id)));
+        })
+        .await?;
         let mut ids: BTreeMap<KeyspaceId, KeyspaceId> = BTreeMap::new();
         for space in spaces.values() {
             let is_new: bool = !self.progress.loaded.contains_key(&space.id);
@@ -606,33 +643,21 @@ impl<'a, S: Handle> Replay<'a, S> {
         successor: Option<&Space>,
         at: Timestamp,
     ) -> Result<Catalog, Error<S::Error>> {
-        let store: &S = &self.cluster.store;
-        let origin: Option<KeyspaceId> = self.origins.get(&name, id_of::<S>(&catalog, &name)?);
-        let grants =
-            if origin.is_some() { grants::on_keyspace(store, &name).await? } else { Vec::new() };
         let purge = KeyspaceChange::Purge(name.clone());
+        if !self.has_grants(&name).await? {
+            return self.change(purge).await;
+        }
+        let origin: Option<KeyspaceId> = self.journal().await?.origins.remove(&name);
         match successor {
-            _ if grants.is_empty() => self.change(purge).await,
             // A later file may have it.
             None if at < self.destination => {
                 self.awaited.insert(name);
                 Ok(catalog)
             }
-            Some(space) if origin == Some(space.id) => {
-                if self.can_be_cleared(catalog.named(&name).map_err(S::Error::from)?).await? {
-                    return Ok(catalog);
-                }
-                let catalog: Catalog = self.change(purge).await?;
-                let is_sealed = self.protection != Protection::None;
-                let catalog: Catalog = self.change(preparation(&catalog, space, is_sealed)).await?;
-                for grant in grants {
-                    answer::done(store.call(Call::ChangeKeyspace(grant)).await?)
-                        .result
-                        .map_err(S::Error::from)?;
-                }
-                self.origins.set(store, &name, [id_of::<S>(&catalog, &name)?, space.id]).await?;
-                Ok(catalog)
-            }
+            // The file begins by deleting its keys.
+            Some(space) if origin == Some(space.id) && !space.id.is_eventual() => Ok(catalog),
+            // Deletes would miss the keys that only an unreachable replica has.
+            Some(space) if origin == Some(space.id) => self.change(replacement(space)).await,
             _ => {
                 self.lost_grants.push(name);
                 self.change(purge).await
@@ -640,16 +665,35 @@ impl<'a, S: Handle> Replay<'a, S> {
         }
     }
 
-    /// Returns whether the next file, which deletes the keys of a keyspace, makes it as good as a new one. It does not
-    /// if an interrupted promotion has restored the settings, indexes or feed of a later point.
-    async fn can_be_cleared(&self, keyspace: &Keyspace) -> Result<bool, S::Error> {
-        // Only with all keyspaces does a file also say which table definitions go.
-        if !self.is_whole() || keyspace.id.is_eventual() || !keyspace.settings().is_empty() {
-            return Ok(false);
+    async fn has_grants(&self, keyspace: &str) -> Result<bool, S::Error> {
+        let access = answer::access(self.cluster.store.call(Call::Access).await?).access;
+        Ok(access.roles.values().flatten().any(|grant| grant.keyspace_name() == keyspace))
+    }
+
+    /// Refuses to begin a reload that [`Self::retire`] could not finish at the cluster's format version.
+    async fn check_replaceable(
+        &self,
+        spaces: &BTreeMap<KeyspaceId, Space>,
+        outdated: &BTreeSet<String>,
+    ) -> Result<(), Error<S::Error>> {
+        for Space { id, name, .. } in spaces.values() {
+            let is_reloaded: bool =
+                outdated.contains(name) && !self.progress.loaded.contains_key(id);
+            if id.is_eventual()
+                && is_reloaded
+                && self.has_grants(name).await?
+                && answer::levels(self.cluster.store.call(Call::Levels).await?).level
+                    < FormatLevel::KEYSPACE_REPLACEMENT
+            {
+                // The usual advice for a restore that has begun follows this.
+                let what = format!(
+                    "reloading the eventual keyspace '{name}' would delete its grants; finalize this cluster's \
+                     upgrade with 'kv cluster upgrade', or revoke them"
+                );
+                return Err(Error::Refused(what, None));
+            }
         }
-        let schema = self.cluster.schema().await?.schema;
-        let has_index: bool = schema.indexes().any(|it| it.shape.prefix.keyspace == keyspace.id);
-        Ok(!has_index && schema.feed(keyspace.id).is_none())
+        Ok(())
     }
 
     /// Returns whether this restores all keyspaces from a continuous backup.
@@ -699,6 +743,8 @@ impl<'a, S: Handle> Replay<'a, S> {
         } else if self.protection == Protection::SealsAndProgress {
             let system: KeyspaceId = self.cluster.system_keyspace().await?;
             let key: Key = progress_key(system, self.selection);
+            // An earlier restore may have ended just before it deleted its journal.
+            Journal::delete(store, &key).await?;
             let put = WriteOp::Cas {
                 key: key.clone(),
                 expect: Expect::Absent,

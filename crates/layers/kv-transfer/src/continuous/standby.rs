@@ -29,7 +29,7 @@ pub(crate) type Buffer = BTreeMap<PathBuf, Bytes>;
 /// Headers that differ in more than their moments, the oldest first. A header does not encode its schema.
 type Stored = Vec<(Header, Vec<SchemaItem>)>;
 
-pub(super) async fn home<S: Handle>(store: &S) -> Result<Option<KeyspaceId>, S::Error> {
+async fn home<S: Handle>(store: &S) -> Result<Option<KeyspaceId>, S::Error> {
     Ok(catalog::keyspaces(store).await?.catalog.named(RESTORE_NAME).ok().map(|home| home.id))
 }
 

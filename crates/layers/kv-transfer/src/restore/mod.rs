@@ -18,17 +18,19 @@ use kv_types::access::AccessChange;
 use kv_types::feed::Feed;
 use kv_types::id::{KeyspaceId, Timestamp};
 use kv_types::index::{Build, Shape};
-use kv_types::keyspace::{Catalog, DEFAULT_NAME, KeyspaceChange, RESTORE_NAME, SYSTEM_NAMES};
+use kv_types::keyspace::{
+    Catalog, DEFAULT_NAME, KeyspaceChange, RESTORE_NAME, SYSTEM_NAMES, Setting,
+};
 use kv_types::op::{Key, KeyRange};
 use kv_types::{planted, revision};
 pub(crate) use tables::Tables;
 use target::check_target;
-pub(crate) use target::{lifted, preparation, seal_empty};
+pub(crate) use target::{lifted, preparation, replacement, seal_empty};
 
 use crate::Error;
 use crate::chain::Chain;
 use crate::cluster::Cluster;
-use crate::continuous::{Protection, Replay, RestorePoint, Step};
+use crate::continuous::{Protection, Replay, RestorePoint, Step, Undo};
 use crate::file::{Files, Header, SchemaItem, Space};
 use crate::mutants::Mutant;
 use crate::store::ImportOptions;
@@ -209,6 +211,38 @@ impl<'a, S: Handle> Restore<'a, S> {
         replay.keeps_keys = true;
         replay.load_base(chain, &|| on_stored(1)).await?;
         replay.configure(self, &header).await
+    }
+
+    /// The steps that would take back [`Self::configure`] and the creation of the indexes.
+    pub(crate) async fn undo_steps(
+        &self,
+        catalog: &Catalog,
+        header: &Header,
+    ) -> Result<Vec<Undo>, S::Error> {
+        use Setting::{BytesMax, DefaultTtlMs, Read, RetentionMs, Write};
+        let mut steps: Vec<Undo> = Vec::new();
+        // The settings and feeds of system keyspaces are the store's own, and equal at every restore point.
+        let is_own = |space: &Space| SYSTEM_NAMES.contains(&space.name.as_str());
+        for space in self.plan.named() {
+            if !is_own(space) && !space.settings.is_empty() {
+                let keyspace = catalog.named(&space.name)?;
+                let kinds = [RetentionMs, DefaultTtlMs, BytesMax, Write, Read];
+                let settings = kinds.map(|kind| kind(keyspace.setting(kind)));
+                steps.push(Undo::Settings(space.name.clone(), settings.into()));
+            }
+        }
+        let tables = self.tables.missing(&self.cluster.store, catalog).await?;
+        steps.extend(tables.into_iter().map(Undo::Table));
+        for (space, _) in self.plan.feeds(header) {
+            if !is_own(space) {
+                let id: KeyspaceId = id_of::<S>(catalog, &space.name)?;
+                steps.push(Undo::Feed(id, self.cluster.schema().await?.schema.feed(id)));
+            }
+        }
+        for MissingIndex { keyspace, name, .. } in &self.indexes {
+            steps.push(Undo::Index(id_of::<S>(catalog, keyspace)?, name.clone()));
+        }
+        Ok(steps)
     }
 
     /// Restores settings, tables and feeds, once the keys are there.

@@ -129,6 +129,19 @@ impl Tables {
         Ok(existing)
     }
 
+    /// The keys that [`Self::write`] would add.
+    pub(super) async fn missing<S: Handle>(
+        &self,
+        store: &S,
+        catalog: &Catalog,
+    ) -> Result<Vec<Bytes>, S::Error> {
+        if self.has_system {
+            return Ok(Vec::new());
+        }
+        let existing: Definitions = self.existing(store, catalog).await?;
+        Ok(self.definitions.keys().filter(|key| !existing.contains_key(*key)).cloned().collect())
+    }
+
     /// Stores the tables of a single keyspace, one by one so that the audit log shows them.
     pub(super) async fn write<S: Handle>(&self, store: &S) -> Result<(), S::Error> {
         if self.definitions.is_empty() {

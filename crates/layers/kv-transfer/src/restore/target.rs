@@ -112,6 +112,11 @@ pub(crate) fn preparation(
     }
 }
 
+/// The change that empties a keyspace and keeps its grants, after which it is as [`preparation`] would create it.
+pub(crate) fn replacement(Space { name, settings, .. }: &Space) -> KeyspaceChange {
+    KeyspaceChange::Replace(name.clone(), [kind(settings), vec![seal::SEAL]].concat())
+}
+
 /// Seals keyspaces that must be empty, and changes nothing if one is not.
 pub(crate) async fn seal_empty<S: Handle>(
     cluster: &Cluster<S>,

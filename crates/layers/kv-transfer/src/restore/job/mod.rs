@@ -144,6 +144,9 @@ impl<'a, S: Handle> Job<'a, S> {
             .await?;
         }
         self.outcome.permission_changes = self.compare_permissions(self.header()).await?;
+        if self.replay.may_have_stray_writes && matches!(self.request.source, Source::Lost) {
+            self.check_stray_writes_allowed()?;
+        }
         if let Mode::Promote { waits_for_source } = self.request.mode {
             self.stop_follower(waits_for_source).await?;
         }
@@ -174,6 +177,7 @@ impl<'a, S: Handle> Job<'a, S> {
                     && self.replay.may_have_stray_writes
                     && !self.has_written =>
             {
+                self.check_stray_writes_allowed()?;
                 self.keep_stray_writes();
                 self.advance().await?;
             }
@@ -436,11 +440,7 @@ impl<'a, S: Handle> Job<'a, S> {
         let on_record = self.record_counter();
         let result =
             self.replay.advance(self.files, self.request.directory(), &self.point, on_record).await;
-        for name in std::mem::take(&mut self.replay.lost_grants) {
-            self.warn(&format!(
-                "keyspace '{name}' was purged with its grants, because the source dropped it or reused its name"
-            ));
-        }
+        self.warn_of_lost_grants();
         let is_unchanged =
             before.0.is_some() && before == (self.replay.position(), self.replay.progress.until);
         match result {

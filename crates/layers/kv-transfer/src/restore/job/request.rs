@@ -66,6 +66,8 @@ pub struct Request {
     pub into: Option<String>,
     /// Accepts permissions in the target that the source did not have.
     pub allows_wider_access: bool,
+    /// Promotes a standby that clients may have written to, if it cannot be reloaded.
+    pub allows_stray_writes: bool,
     /// Advances cluster time even if the backup is dated far in the future.
     pub forces_time: bool,
     /// The lag of the source's cluster time, for a backup that is too old to record one.
@@ -82,6 +84,7 @@ impl Request {
             only: None,
             into: None,
             allows_wider_access: false,
+            allows_stray_writes: false,
             forces_time: false,
             source_lag_ms: 0,
         }

@@ -86,7 +86,9 @@ impl<S: Handle> Job<'_, S> {
         };
         // The source may have restricted access since the standby began.
         self.compare_permissions(&header).await?;
-        self.replay.apply(files, file, &|| {}).await?;
+        let applied = self.replay.apply(files, file, &|| {}).await;
+        self.warn_of_lost_grants();
+        applied?;
         self.point.header = header;
         Ok(true)
     }
@@ -131,6 +133,25 @@ impl<S: Handle> Job<'_, S> {
             "eventual keyspaces {state}; if the source still runs, export and import them: {}",
             names.join(", ")
         ));
+    }
+
+    pub(super) fn warn_of_lost_grants(&mut self) {
+        for name in std::mem::take(&mut self.replay.lost_grants) {
+            self.warn(&format!(
+                "keyspace '{name}' was purged with its grants, because the source dropped it or reused its name"
+            ));
+        }
+    }
+
+    /// Only the operator can know whether any client has written to a standby that cannot be reloaded.
+    pub(super) fn check_stray_writes_allowed(&self) -> Result<(), Error<S::Error>> {
+        if self.request.allows_stray_writes {
+            return Ok(());
+        }
+        refuse(
+            format!("{STRAY_WRITES}, and there are no intact files to reload it from"),
+            "Name a location with an intact full backup, or keep any such writes with --allow-stray-writes.",
+        )
     }
 
     /// Gives up the reload that would remove what clients may have written.
