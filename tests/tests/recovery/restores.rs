@@ -359,7 +359,10 @@ fn a_promotion_to_a_later_point_drops_the_unique_index_of_an_interrupted_one() {
 #[ignore = "slow"]
 fn a_reload_removes_what_an_interrupted_promotion_has_restored() {
     let ((source, backups), standby) = (continuous_source(), small());
-    script(&source, "keyspace create indexed\nkeyspace create expiring\nuse expiring\nput a 1\n");
+    script(
+        &source,
+        "keyspace create plain\nkeyspace create indexed\nkeyspace create expiring\nuse expiring\nput a 1\n",
+    );
     // Its index takes long enough for the promotion to be interrupted.
     fill(&source);
     let point = await_restore_point(&source);
@@ -369,7 +372,8 @@ fn a_reload_removes_what_an_interrupted_promotion_has_restored() {
     await_restore_point(&source);
     follow(&standby, backups.path()).kill();
     script(&standby, "role add app\nrole grant app read indexed\nrole grant app read expiring\n");
-    script(&standby, "index create own --prefix z --field n:text\n");
+    let own = "index create own --prefix z --field n:text\n";
+    script(&standby, &format!("{own}use plain\n{own}"));
     let promote = || standby.kv("--timeout 60 restore --promote --source-lost").arg(backups.path());
     let has_index =
         || standby.kv("--keyspace indexed index list").succeeds().stdout.contains("later");
@@ -382,6 +386,7 @@ fn a_reload_removes_what_an_interrupted_promotion_has_restored() {
     promote().line(&format!("--at {point}")).succeeds();
     assert!(!has_index());
     assert!(default_indexes().contains("own") && !default_indexes().contains("last"));
+    standby.kv("--keyspace plain index list").succeeds().says("own");
     standby.kv("feed status").exits(1).says("off");
     assert!(!standby.kv("keyspace list").succeeds().stdout.contains("1h"));
     standby.kv("role list").succeeds().says("indexed").says("expiring");
@@ -450,6 +455,41 @@ fn an_interrupted_restore_that_is_resumed_with_a_newer_backup_has_only_that_one(
     target.kv("backup partial.kvb").succeeds().says("only a part of default");
     restore("--resume").succeeds();
     assert!(export(&target, "") == export(&source, ""));
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_restore_resumes_at_a_point_with_other_tables_and_indexes() {
+    let (source, backups) = continuous_source();
+    // The full backup lacks this keyspace.
+    script(&source, "keyspace create shop\n");
+    let rows: String = (0..60_000).map(|number| format!("k{number},v\n")).collect();
+    source.kv("--keyspace shop import - --no-header --timeout 60").input(rows).succeeds();
+    let sql = |text: &str| source.kv("--keyspace shop sql").arg(text).succeeds();
+    sql("CREATE TABLE t (a TEXT)");
+    script(&source, "use shop\nindex create i --prefix k --field n:text\n");
+    let first = await_restore_point(&source);
+    sql("ALTER TABLE t ADD COLUMN added TEXT");
+    script(&source, "use shop\nindex drop i\nindex create i --prefix k --field n:integer\n");
+    let second = await_restore_point(&source);
+
+    for (options, keyspace) in [("", "shop"), ("--only shop --into default", "default")] {
+        let target = small();
+        let restore = |at| {
+            target.kv(&format!("--timeout 60 restore {options} --at {at}")).arg(backups.path())
+        };
+        let in_keyspace = |line: &str| target.kv(&format!("--keyspace {keyspace} {line}"));
+        let mut interrupted =
+            Process::start_with_output(restore(first).into_command(), &target.path("first.log"));
+        let has_index =
+            || String::from_utf8(in_keyspace("index list").output().stdout).unwrap().find("text");
+        wait::until("the restore builds the index", has_index);
+        interrupted.kill();
+
+        restore(second).arg("--resume").succeeds();
+        in_keyspace("index list").succeeds().says("integer");
+        in_keyspace("sql").arg("SELECT added FROM t").succeeds();
+    }
 }
 
 #[test]

@@ -63,11 +63,13 @@ pub struct Replay<'a, S> {
     pub(crate) may_have_stray_writes: bool,
     /// The stored progress; none if there is none yet.
     fence: Option<Fence>,
+    /// True once this run has stored the progress.
+    pub(crate) has_taken_over: bool,
     /// The keyspaces that this run has sealed.
     sealed: BTreeSet<String>,
     /// The point that the current route leads to.
     destination: Timestamp,
-    /// The keyspaces that are kept for their grants, although they are newer than the position.
+    /// The keyspaces that are kept although the position lacks them, because a purge would lose something.
     awaited: BTreeSet<String>,
     /// The keyspaces whose grants a reload has deleted, until the operator is told.
     pub(crate) lost_grants: Vec<String>,
@@ -96,6 +98,7 @@ impl<'a, S: Handle> Replay<'a, S> {
             is_standby: false,
             may_have_stray_writes: false,
             fence: None,
+            has_taken_over: false,
             sealed: BTreeSet::new(),
             destination: Timestamp(0),
             awaited: BTreeSet::new(),
@@ -591,12 +594,18 @@ impl<'a, S: Handle> Replay<'a, S> {
         self.undo_configuration(header.at).await?;
         // Seals and settings may have changed, and saving the progress may have created `kv.system`.
         catalog = catalog::keyspaces(&cluster.store).await?.catalog;
+        self.awaited.clear();
+        // It cannot be purged, and must stay this restore's until the file comes that clears it.
+        if outdated.contains(DEFAULT_NAME)
+            && spaces.values().all(|space| space.name != DEFAULT_NAME)
+        {
+            self.awaited.insert(DEFAULT_NAME.into());
+        }
         outdated.retain(|name| {
             !SYSTEM_NAMES.contains(&name.as_str())
                 && catalog.named(name).is_ok()
                 && self.progress.loaded.values().all(|it| it != name)
         });
-        self.awaited.clear();
         for name in outdated {
             let successor: Option<&Space> = spaces.values().find(|space| space.name == name);
             catalog = self.retire(catalog, name, successor, header.at).await?;
@@ -634,7 +643,8 @@ impl<'a, S: Handle> Replay<'a, S> {
         Ok(loader)
     }
 
-    /// Purges a keyspace whose keys are outdated, unless that would needlessly delete grants. `successor` is the
+    /// Purges a keyspace whose keys are outdated, unless that would needlessly delete what the operator has
+    /// added to it. `successor` is the
     /// keyspace that has its name at the moment `at`.
     async fn retire(
         &mut self,
@@ -644,7 +654,7 @@ impl<'a, S: Handle> Replay<'a, S> {
         at: Timestamp,
     ) -> Result<Catalog, Error<S::Error>> {
         let purge = KeyspaceChange::Purge(name.clone());
-        if !self.has_grants(&name).await? {
+        if !self.has_grants(&name).await? && !self.is_configured(&catalog, &name).await? {
             return self.change(purge).await;
         }
         let origin: Option<KeyspaceId> = self.journal().await?.origins.remove(&name);
@@ -663,6 +673,19 @@ impl<'a, S: Handle> Replay<'a, S> {
                 self.change(purge).await
             }
         }
+    }
+
+    /// Returns whether a keyspace has settings, an index or a feed. Those of the restore itself are undone by now.
+    async fn is_configured(&self, catalog: &Catalog, name: &str) -> Result<bool, S::Error> {
+        let keyspace = catalog.named(name)?;
+        // The settings of an eventual keyspace say what kind it is.
+        if keyspace.id.is_eventual() {
+            return Ok(false);
+        }
+        let schema = self.cluster.schema().await?.schema;
+        let has_index: bool =
+            schema.indexes().any(|index| index.shape.prefix.keyspace == keyspace.id);
+        Ok(has_index || schema.feed(keyspace.id).is_some() || !keyspace.settings().is_empty())
     }
 
     async fn has_grants(&self, keyspace: &str) -> Result<bool, S::Error> {
@@ -758,6 +781,7 @@ impl<'a, S: Handle> Replay<'a, S> {
             self.fence = Some(Fence { key, value });
         }
         self.progress = progress;
+        self.has_taken_over = true;
         Ok(())
     }
 }

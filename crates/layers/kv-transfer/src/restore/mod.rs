@@ -108,18 +108,30 @@ pub struct Restore<'a, S> {
     /// The keyspaces as they were checked.
     catalog: Catalog,
     tables: Tables,
+    /// The keyspaces of an earlier run. Their indexes and tables may be those of another restore point, which go.
+    owned: BTreeSet<String>,
 }
 
 impl<'a, S: Handle> Restore<'a, S> {
     /// Reads the whole backup, and checks that the cluster can hold it. *Nothing is changed.*
     pub async fn check(
         cluster: &'a Cluster<S>,
-        (mut chain, plan): (Chain, &'a Plan),
+        (chain, plan): (Chain, &'a Plan),
         resumes: bool,
         on_record: impl Fn(),
     ) -> Result<Self, Error<S::Error>> {
+        Self::check_owning(cluster, (chain, plan), (resumes, &BTreeSet::new()), on_record).await
+    }
+
+    /// Like [`Self::check`], after an earlier run has taken the `owned` keyspaces.
+    pub(crate) async fn check_owning(
+        cluster: &'a Cluster<S>,
+        (mut chain, plan): (Chain, &'a Plan),
+        (resumes, owned): (bool, &BTreeSet<String>),
+        on_record: impl Fn(),
+    ) -> Result<Self, Error<S::Error>> {
         let Self { indexes, catalog, mut tables, .. } =
-            Self::check_header(cluster, (&chain.header, plan), resumes, &BTreeSet::new()).await?;
+            Self::check_header(cluster, (&chain.header, plan), resumes, owned).await?;
         let store: &S = &cluster.store;
         let now_ms: u64 = ImportOptions::now(store, KeyspaceId::DEFAULT).await?.now_ms;
         let mut expired_count = 0;
@@ -135,8 +147,17 @@ impl<'a, S: Handle> Restore<'a, S> {
             }
         }
 
-        tables.check(store, &catalog).await?;
-        Ok(Self { key_count, expired_count, indexes, cluster, plan, catalog, tables })
+        tables.check(store, &catalog, owned).await?;
+        Ok(Self {
+            key_count,
+            expired_count,
+            indexes,
+            cluster,
+            plan,
+            catalog,
+            tables,
+            owned: owned.clone(),
+        })
     }
 
     /// The checks that need no keys. They are enough for a standby, which has its keys already. The `owned`
@@ -152,7 +173,7 @@ impl<'a, S: Handle> Restore<'a, S> {
         for space in plan.spaces.values().filter(|space| !owned.contains(&space.name)) {
             check_target(cluster, &catalog, space, resumes).await?;
         }
-        let indexes = missing_indexes(cluster, &catalog, header, plan).await?;
+        let indexes = missing_indexes(cluster, &catalog, (header, plan), owned).await?;
         Ok(Self {
             key_count: 0,
             expired_count: 0,
@@ -161,6 +182,7 @@ impl<'a, S: Handle> Restore<'a, S> {
             plan,
             catalog,
             tables: Tables::new(header, plan),
+            owned: owned.clone(),
         })
     }
 
@@ -182,7 +204,7 @@ impl<'a, S: Handle> Restore<'a, S> {
             on_record();
         };
         point.read(files, visit).map_err(|(_, flaw)| flaw)?;
-        self.tables.check(&self.cluster.store, &self.catalog).await
+        self.tables.check(&self.cluster.store, &self.catalog, &self.owned).await
     }
 
     /// The number of SQL tables to restore.
@@ -315,15 +337,16 @@ pub(crate) fn id_of<S: Handle>(catalog: &Catalog, name: &str) -> Result<Keyspace
 async fn missing_indexes<S: Handle>(
     cluster: &Cluster<S>,
     catalog: &Catalog,
-    header: &Header,
-    plan: &Plan,
+    (header, plan): (&Header, &Plan),
+    owned: &BTreeSet<String>,
 ) -> Result<Vec<MissingIndex>, Error<S::Error>> {
     let mut missing: Vec<MissingIndex> = Vec::new();
     for item in header.schema.clone() {
         let SchemaItem::Index { name, shape, is_unique } = item else { continue };
         let Some(space) = plan.spaces.get(&shape.prefix.keyspace) else { continue };
         let keyspace: String = space.name.clone();
-        if let Ok(id) = id_of::<S>(catalog, &keyspace)
+        if !owned.contains(&keyspace)
+            && let Ok(id) = id_of::<S>(catalog, &keyspace)
             && let Ok(index) = cluster.schema().await?.schema.named(id, &name)
         {
             if *index.shape != moved(&shape, id) || index.is_unique != is_unique {

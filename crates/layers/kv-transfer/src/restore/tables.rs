@@ -1,6 +1,6 @@
 //! The SQL tables of a restore. Their definitions are keys of `kv.system`, but belong to the keyspaces that they name.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use kv_router::Call;
@@ -87,13 +87,16 @@ impl Tables {
         }
     }
 
-    /// Checks that the cluster has no different tables with their names.
+    /// Checks that the cluster has no different tables with their names, outside of the `owned` keyspaces.
     pub(super) async fn check<S: Handle>(
         &self,
         store: &S,
         catalog: &Catalog,
+        owned: &BTreeSet<String>,
     ) -> Result<(), Error<S::Error>> {
-        let existing: Definitions = self.existing(store, catalog).await?;
+        let mut existing: Definitions = self.existing(store, catalog).await?;
+        existing
+            .retain(|key, _| defined_by(key).is_none_or(|(keyspace, _)| !owned.contains(keyspace)));
         let differs = |key: &&Bytes| {
             existing.contains_key(*key) && table(&existing, key) != table(&self.definitions, key)
         };

@@ -134,6 +134,14 @@ impl<'a, S: Handle> Job<'a, S> {
 
     /// Checks everything that can be checked, and then writes the keys.
     pub async fn load(&mut self) -> Result<(), Error<S::Error>> {
+        match self.try_load().await {
+            // The last request of a run that was just killed has arrived after this one read the progress.
+            Err(Error::Fenced) if !self.replay.has_taken_over => self.try_load().await,
+            result => result,
+        }
+    }
+
+    async fn try_load(&mut self) -> Result<(), Error<S::Error>> {
         self.open_progress().await?;
         self.check_earlier_run().await?;
         if self.replay.has_begun() {
@@ -381,8 +389,10 @@ impl<'a, S: Handle> Job<'a, S> {
             checked?;
         } else {
             let resumes = request.existing != Existing::Refuse;
+            let earlier = (resumes, &self.replay.progress.owned);
             restore =
-                Restore::check(cluster, (self.base()?, &self.plan), resumes, &on_record).await?;
+                Restore::check_owning(cluster, (self.base()?, &self.plan), earlier, &on_record)
+                    .await?;
             self.outcome.key_count = Some(restore.key_count - restore.expired_count);
             self.outcome.expired_count = restore.expired_count;
         }
