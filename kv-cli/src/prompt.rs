@@ -28,6 +28,9 @@ const HISTORY_FILE: &str = ".kv_history";
 /// Time limit of the greeting for an answer of the cluster.
 const GREETING_TIME_LIMIT: Duration = Duration::from_secs(1);
 
+/// The longest pause within one paste.
+const PASTE_PAUSE_MAX: Duration = Duration::from_millis(100);
+
 /// An editor of lines.
 pub(crate) struct Prompt<H: Helper = Words> {
     editor: Editor<H, FileHistory>,
@@ -81,8 +84,16 @@ impl<H: Helper> Prompt<H> {
         let history: FileHistory = std::mem::take(self.editor.history_mut());
         self.editor = Editor::with_history(config()?, history)?;
         self.set_helper(helper);
-        termios::tcflush(io::stdin(), FlushArg::TCIFLUSH).map_err(io::Error::from)?;
-        Ok(())
+        // A long paste, or one over a network, arrives in parts.
+        loop {
+            std::thread::sleep(PASTE_PAUSE_MAX);
+            let has_more: bool =
+                rustix::io::ioctl_fionread(io::stdin()).map_err(io::Error::from)? > 0;
+            termios::tcflush(io::stdin(), FlushArg::TCIFLUSH).map_err(io::Error::from)?;
+            if !has_more {
+                return Ok(());
+            }
+        }
     }
 
     /// Continues without the file, and reports the reason once.
@@ -111,6 +122,15 @@ fn may_have_secret(typed: &str) -> bool {
         })
     };
     typed.lines().any(is_risky) || typed.contains(kv_client::access::Credentials::TOKEN_PREFIX)
+}
+
+/// Returns whether a text ends inside quotes. A tab there is part of a pasted value, and no request for completion.
+pub(crate) fn is_in_quotes(text: &str) -> bool {
+    let next = |open: Option<char>, character: char| match open {
+        None => Some(character).filter(|_| matches!(character, '\'' | '"')),
+        Some(quote) => Some(quote).filter(|quote| *quote != character),
+    };
+    text.chars().fold(None, next).is_some()
 }
 
 fn history_file() -> Option<PathBuf> {
@@ -195,6 +215,9 @@ impl Completer for Words {
         let last = words.split_whitespace().next_back();
         if matches!(last, Some("--file" | "import" | "export")) && !begun.starts_with('-') {
             return self.files.complete(line, at, context);
+        }
+        if is_in_quotes(typed) {
+            return Ok((at, vec![Pair { replacement: "\t".into(), display: String::new() }]));
         }
         let pair = |word: String| Pair { replacement: format!("{word} "), display: word };
         Ok((start, self.following(words, begun).into_iter().map(pair).collect()))

@@ -187,20 +187,22 @@ fn lines_that_arrive_together_without_bracketed_paste_run_up_to_a_mistake() {
     let home = cluster.path("");
     let mut terminal = Terminal::start(&cluster, &home);
     terminal.see("kv> ");
-    terminal.press("put a 1\rput b 2\ruser list\rhunter2\rput c 3\r");
+    // More than the terminal holds at a time.
+    let rest = "put c 3\r".repeat(2_000);
+    terminal.press(&format!("put a 'x\ty'\rput b 2\ruser list\rhunter2\r{rest}"));
     terminal.see("error");
     terminal.see("kv> ");
     terminal.leave();
-    cluster.check_values(&[("a", Some("1")), ("b", Some("2")), ("c", None)]);
+    cluster.check_values(&[("a", Some("x\ty")), ("b", Some("2")), ("c", None)]);
     let history = fs::read_to_string(home.join(".kv_history")).unwrap();
-    assert!(history.contains("put b 2") && !history.contains("hunter2"), "{history}");
+    assert!(history.ends_with("put b 2\nexit\n"), "{history}");
 
     let mut terminal = Terminal::run("sql", &cluster, &home);
     terminal.see("sql> ");
     terminal.press(
-        "select 1;\rselect 'sec' || 'ond';\rselect * from missing;\rcreate table t (a text);\r",
+        "select 1;\rselect 'sec' ||\r\t'ond' || length('a\tb');\rselect * from missing;\rcreate table t (a text);\r",
     );
-    terminal.see("second");
+    terminal.see("second3");
     terminal.see("there is no table");
     terminal.see("sql> ");
     terminal.leave();

@@ -15,7 +15,7 @@ use rustyline::{Context, Helper};
 use super::Runner;
 use crate::exit::ExitCode;
 use crate::failure::Failure;
-use crate::prompt::{Prompt, greet};
+use crate::prompt::{Prompt, greet, is_in_quotes};
 
 /// The time for which the prompt waits for the names that it completes.
 const TABLES_TIME_LIMIT: Duration = Duration::from_millis(500);
@@ -81,6 +81,11 @@ impl Completer for Names {
         at: usize,
         _: &Context<'_>,
     ) -> Result<(usize, Vec<String>), ReadlineError> {
+        let is_indentation: bool =
+            line[..at].rsplit('\n').next().is_some_and(|start| start.trim().is_empty());
+        if is_indentation || is_in_quotes(&line[..at]) {
+            return Ok((at, vec!["\t".into()]));
+        }
         let (before, begun): (&str, &str) =
             line[..at].split_at(line[..at].trim_end_matches(is_of_word).len());
         let is_among = |word: &str, words: &str| {
