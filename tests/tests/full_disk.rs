@@ -1,16 +1,20 @@
-//! Real nodes, one of which has no room on its disk.
+//! Real nodes whose disks are full.
 //!
-//! What would go wrong: the node keeps what it leads, or is elected again, and refuses every write
+//! What would go wrong with one such node: it keeps what it leads, or is elected again, and refuses every write
 //! of those shards, although the two others have room, until a person moves them by hand.
 //! The scenarios `storage/one-full-disk` and `gray/full-leader` bound how long writes pause.
 
+use std::assert_matches;
 use std::time::Duration;
 
+use kv_client::blocking::Client;
+use kv_client::{CallError, ClientError, Refusal};
 use kv_core::node::Status;
 use kv_tests::cluster::Cluster;
 use kv_tests::wait;
 use kv_types::id::ShardId;
 use kv_types::ring;
+use kv_types::rng::Rng;
 
 const NODE_COUNT: usize = 3;
 const SHARD_COUNT: u32 = 16;
@@ -49,6 +53,68 @@ fn key_of(shard: ShardId) -> String {
     keys.find(is_there).unwrap()
 }
 
+/// 100 kB that do not compress.
+fn noise(seed: u64) -> Vec<u8> {
+    let mut rng = Rng::fork(seed, "noise");
+    (0..12_500).flat_map(|_| rng.next_u64().to_le_bytes()).collect()
+}
+
+/// Runs `prepare`, writes until the disk of a single node is full, runs `free`, and expects room for a third as much.
+fn assert_recovers(prepare: &str, write: fn(&Client, u64) -> Result<(), ClientError>, free: &str) {
+    let options = ["--memory", "512MiB", "--retention", "1"];
+    let cluster = Cluster::builder(1).small_disks().options(&options).start();
+    let run = |lines: &str| {
+        for line in lines.lines() {
+            cluster.kv(line).env("KV_KEYSPACE", "data").succeeds();
+        }
+    };
+    cluster.kv("keyspace create data").succeeds();
+    run(prepare);
+    let client = cluster.client().keyspace("data").unwrap();
+    let (count, error) =
+        (0..10_000).find_map(|number| Some((number, write(&client, number).err()?))).unwrap();
+    assert_matches!(
+        error,
+        ClientError::Call { call: CallError::Refused(Refusal::NoSpace { .. }), .. }
+    );
+    run(free);
+    for number in 0..count / 3 {
+        wait::until("a write", || client.put(format!("new-{number}"), noise(number)).ok());
+    }
+}
+
+#[test]
+#[ignore = "needs root"]
+fn a_disk_that_inserts_have_filled_recovers_after_deletes() {
+    let insert =
+        |client: &Client, number| client.put(format!("k{number}"), noise(number)).map(drop);
+    assert_recovers("", insert, "delete --prefix k --yes");
+}
+
+#[test]
+#[ignore = "needs root"]
+fn a_disk_that_overwrites_have_filled_recovers_with_a_shorter_retention() {
+    let overwrite =
+        |client: &Client, number| client.put(format!("k{}", number % 20), noise(number)).map(drop);
+    let alter = |retention| format!("keyspace alter data --retention {retention}");
+    assert_recovers(&alter("1h"), overwrite, &alter("1s"));
+}
+
+#[test]
+#[ignore = "needs root"]
+fn a_disk_that_a_collection_has_filled_recovers_after_its_delete() {
+    let push = |client: &Client, number| client.list("list").push_back([noise(number)]).map(drop);
+    assert_recovers("", push, "delete list");
+}
+
+#[test]
+#[ignore = "needs root"]
+fn a_disk_that_a_feed_has_filled_recovers_without_it() {
+    let overwrite =
+        |client: &Client, number| client.put(format!("k{}", number % 20), noise(number)).map(drop);
+    assert_recovers("feed on --retention 1h", overwrite, "feed off");
+}
+
 #[test]
 #[ignore = "needs root, unshare, nsenter and mount"]
 fn one_full_disk_of_three_stops_no_writes() {
@@ -82,7 +148,7 @@ fn a_full_node_takes_a_snapshot_that_fits_when_the_quorum_needs_it() {
     // Far more than the log that the others keep for it.
     let client = cluster.client().with_deadline(Duration::from_secs(60));
     for number in 0..600 {
-        client.put(number.to_string(), vec![0; 100_000]).unwrap();
+        client.put(number.to_string(), noise(number)).unwrap();
     }
     // The disk is smaller than this reserve, but more than half of it is free.
     cluster.restart_with_reserve(2, 330);

@@ -66,7 +66,6 @@ impl Ours {
         let mut options = TreeOptions::new(1);
         options.cache_bytes = sizes.cache_bytes;
         options.memtable_bytes = sizes.memtable_bytes;
-        options.base_level_bytes = 4 * sizes.memtable_bytes;
         // The store has a tree of its own, which stays empty.
         let (tree, _) = Tree::open(vfs, "measured", options)?;
         let tree = Arc::new(Mutex::new(tree));

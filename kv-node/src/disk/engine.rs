@@ -6,18 +6,20 @@ use std::time::{Duration, Instant};
 use kv_storage::UnknownVersion;
 use kv_storage::engine::{Engine, REST_AFTER};
 use kv_storage::lsm::TreeError;
+use kv_storage::scheduler::{ReadId, ReadQueue};
 use kv_storage::scrub::SCRUB_BYTES;
 use kv_types::id::ShardId;
 use kv_types::index::{Select, Selection};
 use kv_types::machine::Query;
 use kv_types::storage::{Read, StorageRequest};
 
+use super::metrics::DiskMetrics;
 use super::pace::Pace;
-use super::reads::{EngineWork, LOOK_INTERVAL, Reads};
+use super::readers::Readers;
 use super::shared::{Gauge, Part};
 use super::{Answers, Replies, SPACE_INTERVAL, answer, stop};
 use crate::error::ExitCode;
-use crate::net::replies::MemoryBudget;
+use crate::net::replies::{Mailbox, MemoryBudget, Reader};
 
 /// Pause between two steps of background work while no requests arrive.
 const STEP_PAUSE: Duration = Duration::from_millis(1);
@@ -42,12 +44,49 @@ const KEYS_PER_READ: usize = 4;
 /// The time of an entry or a read that finds everything in memory.
 const QUICK: Duration = Duration::from_micros(40);
 
+/// Longest interval between two checks of the reads that wait for memory.
+const MEMORY_INTERVAL: Duration = Duration::from_millis(50);
+
+/// Interval between two checks of the free space, and two updates of the metrics.
+const STATS_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Work for the engine.
+#[derive(Debug)]
+pub(super) enum EngineWork {
+    /// A request that is carried out at once.
+    Request(StorageRequest),
+    /// A read that may have to wait.
+    ClientRead(Read, Arc<Mailbox>),
+    /// A prefetch for such a read has ended.
+    Prefetched(ReadId),
+}
+
+impl EngineWork {
+    /// Returns true if it adds nothing that must be brought to the disk.
+    fn only_reads(&self) -> bool {
+        let Self::Request(request) = self else { return true };
+        matches!(
+            request,
+            StorageRequest::Read(_)
+                | StorageRequest::OpenSnapshot { .. }
+                | StorageRequest::ReadSnapshot { .. }
+                | StorageRequest::CloseSnapshot { .. }
+        )
+    }
+}
+
 /// The applied state, and what goes with it.
 #[derive(Debug)]
 pub(super) struct EnginePart {
     engine: Engine,
     pace: Pace,
-    reads: Reads,
+    reads: ReadQueue<Reader>,
+    readers: Readers,
+    reply_budget: Arc<MemoryBudget>,
+    metrics: Arc<DiskMetrics>,
+    /// The origin of the times that `reads` gets.
+    started_at: Instant,
+    stats_at: Instant,
     replies: Replies,
     gauge: Gauge,
     /// Reads since the last step.
@@ -62,22 +101,25 @@ pub(super) struct EnginePart {
 fn light_count(work: &[EngineWork]) -> Option<usize> {
     let (mut count, mut bytes) = (0, 0);
     for work in work {
-        match &work.request {
-            StorageRequest::Apply { shard, entries } if *shard != ShardId::LOCAL => {
+        let query: &Query = match work {
+            EngineWork::Request(StorageRequest::Apply { shard, entries })
+                if *shard != ShardId::LOCAL =>
+            {
                 count += entries.len();
                 bytes += entries.iter().map(|entry| entry.payload.len()).sum::<usize>();
+                continue;
             }
-            StorageRequest::Read(Read { query: Query::Gets(keys), .. }) => {
-                count += keys.len().div_ceil(KEYS_PER_READ)
+            EngineWork::Request(StorageRequest::Read(read)) | EngineWork::ClientRead(read, _) => {
+                &read.query
             }
-            StorageRequest::Read(Read { query: Query::Selects(select, shards), .. })
-                if is_light_select(select) =>
-            {
-                count += shards.len()
-            }
-            StorageRequest::Read(read) if is_light(&read.query) => count += 1,
+            EngineWork::Request(_) | EngineWork::Prefetched(_) => return None,
+        };
+        count += match query {
+            Query::Gets(keys) => keys.len().div_ceil(KEYS_PER_READ),
+            Query::Selects(select, shards) if is_light_select(select) => shards.len(),
+            query if is_light(query) => 1,
             _ => return None,
-        }
+        };
     }
     (bytes <= super::IN_PLACE_BYTES_MAX).then_some(count)
 }
@@ -105,15 +147,20 @@ impl EnginePart {
     pub(super) fn new(
         mut engine: Engine,
         pace: Pace,
-        reply_budget: Arc<MemoryBudget>,
-        replies: Replies,
+        (reply_budget, replies): (Arc<MemoryBudget>, Replies),
+        (readers, metrics): (Readers, Arc<DiskMetrics>),
     ) -> Self {
         engine.scrub_from(pace.position());
-        let (reads, gauge, now) = (Reads::new(reply_budget), Gauge::default(), Instant::now());
+        let (reads, gauge, now) = (ReadQueue::default(), Gauge::default(), Instant::now());
         Self {
             engine,
             pace,
             reads,
+            readers,
+            reply_budget,
+            metrics,
+            started_at: now,
+            stats_at: now,
             replies,
             gauge,
             read_count: 0,
@@ -126,7 +173,7 @@ impl EnginePart {
     /// Takes the work and does it on the caller's thread, if that promises to be quick. Returns whether
     /// nothing is left for the engine's thread.
     pub(super) fn try_in_place(&mut self, work: &mut Vec<EngineWork>, may_write: bool) -> bool {
-        let writes = !work.iter().all(|work| only_reads(&work.request));
+        let writes = !work.iter().all(EngineWork::only_reads);
         if !self.gauge.is_quick()
             || (writes && !may_write)
             || self.engine.is_memtable_full()
@@ -135,17 +182,31 @@ impl EnginePart {
             return false;
         }
         self.carry_out(work);
-        self.reads.is_empty() && !(writes && self.is_asleep && self.engine.is_work_due())
+        !self.reads.awaits_memory() && !(writes && self.is_asleep && self.engine.is_work_due())
     }
 
     /// Returns the number of answers.
     fn carry_out(&mut self, work: &mut Vec<EngineWork>) -> usize {
         let (began, count, mut answers) = (Instant::now(), light_count(work), Answers::default());
-        if !self.reads.is_empty() {
-            self.reads.serve(&mut self.engine, &mut answers);
+        let now = kv_types::time::Instant::ZERO + (began - self.started_at);
+        self.reads.defers_misses = self.metrics.are_reads_slow();
+        if self.reads.awaits_memory() {
+            self.reads.serve(now, &mut self.engine, &mut answers);
         }
         answers.replies.reserve(work.len());
-        work.drain(..).for_each(|work| self.reads.carry_out(&mut self.engine, work, &mut answers));
+        for work in work.drain(..) {
+            let (reads, engine) = (&mut self.reads, &mut self.engine);
+            match work {
+                EngineWork::Request(request) => reads.execute(engine, &request, &mut answers),
+                EngineWork::ClientRead(read, client) => {
+                    reads.read(now, engine, (read, Reader(client)), &mut answers)
+                }
+                EngineWork::Prefetched(id) => reads.on_prefetched(now, engine, id, &mut answers),
+            }
+        }
+        for job in self.reads.take_prefetches() {
+            self.readers.submit(job);
+        }
         if let Some(version) = self.engine.unknown_version() {
             refuse(version);
         }
@@ -159,6 +220,16 @@ impl EnginePart {
             let _ = self.replies.send(answers);
         }
         answer_count
+    }
+
+    /// Returns true if a waiting read can be served. If not, [`MemoryBudget::freed`] tells when to check again.
+    fn look_for_memory(&self) -> bool {
+        if !self.reads.awaits_memory() {
+            return false;
+        }
+        // The order matters: memory that is given back after the check is then reported.
+        self.reply_budget.want();
+        self.reads.can_serve()
     }
 
     fn step(&mut self) {
@@ -191,10 +262,19 @@ impl EnginePart {
 impl Part for EnginePart {
     type Work = EngineWork;
 
-    fn turn(&mut self, mut work: Vec<EngineWork>) -> Option<Duration> {
-        let only_reads = work.iter().all(|work| only_reads(&work.request));
+    fn turn(&mut self, mut work: Vec<EngineWork>) -> Duration {
+        let began = Instant::now();
+        let only_reads = work.iter().all(EngineWork::only_reads);
         let answer_count = self.carry_out(&mut work);
-        let is_behind = self.reads.look_for_memory();
+        if only_reads {
+            self.metrics.add_read_load(began.elapsed());
+        }
+        if began >= self.stats_at {
+            self.stats_at = began + STATS_INTERVAL;
+            self.engine.look_at_space();
+            self.metrics.set_tree(self.engine.stats().unwrap_or_default());
+        }
+        let is_behind = self.look_for_memory();
         self.read_count += answer_count;
         // Clients wait for reads, so these delay a step of background work, but not for ever: what
         // was applied must reach the disk.
@@ -220,7 +300,7 @@ impl Part for EnginePart {
         } else {
             STEP_PAUSE
         };
-        Some(if self.reads.is_empty() { patience } else { patience.min(LOOK_INTERVAL) })
+        if self.reads.awaits_memory() { patience.min(MEMORY_INTERVAL) } else { patience }
     }
 }
 
@@ -241,17 +321,6 @@ fn refuse(version: &UnknownVersion) -> ! {
     );
     crate::observe::logging::finish();
     std::process::exit(ExitCode::Config as i32)
-}
-
-/// Returns true if a request adds nothing that must be brought to the disk.
-fn only_reads(request: &StorageRequest) -> bool {
-    matches!(
-        request,
-        StorageRequest::Read(_)
-            | StorageRequest::OpenSnapshot { .. }
-            | StorageRequest::ReadSnapshot { .. }
-            | StorageRequest::CloseSnapshot { .. }
-    )
 }
 
 #[cfg(test)]
@@ -306,7 +375,9 @@ mod tests {
 
         let (replies, _answers) = tokio::sync::mpsc::unbounded_channel();
         let (pace, budget) = (Pace::new(Duration::from_secs(86_400)), MemoryBudget::new(256 << 20));
-        let mut part = EnginePart::new(engine, pace, Arc::new(budget), replies);
+        let readers = Readers::new(Default::default(), Arc::default());
+        let mut part =
+            EnginePart::new(engine, pace, (Arc::new(budget), replies), (readers, Arc::default()));
         for _ in 0..100 {
             write(&mut part.engine, BUSY, put(0));
             part.rest_until = Instant::now();

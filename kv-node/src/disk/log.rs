@@ -1,15 +1,12 @@
 //! The work on the log.
 
-use std::collections::BTreeMap;
-use std::ops::ControlFlow;
-use std::thread;
 use std::time::{Duration, Instant};
 
 use kv_storage::log::{IDLE_BATCH_AFTER, LogError};
+use kv_storage::scheduler::{LogQueue, LogWrite};
 use kv_storage::scrub::SCRUB_BYTES;
 use kv_storage::writer::LogWriter;
-use kv_types::id::{LogId, ShardId};
-use kv_types::storage::{Append, StorageReply, WRITE_BYTES_MAX};
+use kv_types::storage::StorageReply;
 
 use super::pace::Pace;
 use super::shared::{Gauge, Part};
@@ -22,18 +19,13 @@ const QUICK: Duration = Duration::from_micros(400);
 /// Bytes written after which the free space is checked before its time.
 const UNCHECKED_BYTES_MAX: usize = 1 << 20;
 
-/// Work for the log.
-#[derive(Debug)]
-pub(super) enum LogWork {
-    /// Appends that share a sync.
-    Append(Vec<Append>),
-    Release(ShardId, LogId),
-}
-
 /// The log, and what goes with it.
 #[derive(Debug)]
 pub(super) struct LogPart {
     log: LogWriter,
+    queue: LogQueue,
+    /// The time of the next attempt, while the first write of the queue finds no room.
+    retry_at: Option<Instant>,
     pace: Pace,
     replies: Replies,
     gauge: Gauge,
@@ -43,78 +35,86 @@ pub(super) struct LogPart {
 }
 
 impl Part for LogPart {
-    type Work = LogWork;
+    type Work = LogWrite;
 
-    /// Ends the thread if a write finds no room and no receiver waits for its answer.
-    fn turn(&mut self, work: Vec<LogWork>) -> Option<Duration> {
-        // All appends in a row share one sync, and so do all releases in a row.
-        let (mut batch, mut bytes, mut floors) = (Vec::new(), 0, BTreeMap::new());
-        let mut work = work.into_iter().peekable();
-        while let Some(next) = work.next() {
-            match next {
-                LogWork::Append(appends) => {
-                    bytes += size(&appends);
-                    batch.extend(appends);
-                    if bytes >= WRITE_BYTES_MAX || !matches!(work.peek(), Some(LogWork::Append(_)))
-                    {
-                        self.append(&std::mem::take(&mut batch)).continue_value()?;
-                        bytes = 0;
-                    }
-                }
-                LogWork::Release(shard, floor) => {
-                    floors.insert(shard, floor);
-                    if !matches!(work.peek(), Some(LogWork::Release(..))) {
-                        let reply = self.log.release(&std::mem::take(&mut floors));
-                        self.reply(
-                            reply.unwrap_or_else(|error| stop(&error)).into_iter().collect(),
-                        );
-                        self.look_at_space();
-                    }
-                }
-            }
+    fn turn(&mut self, work: Vec<LogWrite>) -> Duration {
+        work.into_iter().for_each(|write| self.queue.extend(write));
+        while self.retry_at.is_none_or(|at| at <= Instant::now())
+            && let Some(write) = self.queue.take()
+        {
+            self.carry_out(write);
         }
         let now = Instant::now();
         let busy_for = (self.written_at + IDLE_BATCH_AFTER).checked_duration_since(now);
-        if busy_for.is_none() {
+        if busy_for.is_none() && self.queue.is_empty() {
             self.log.write_idle_batch().unwrap_or_else(|error| stop(&error));
         }
         if now >= self.space_check.0 {
             self.look_at_space();
         }
         self.scrub();
-        Some(busy_for.unwrap_or(SPACE_INTERVAL))
+        busy_for.unwrap_or(SPACE_INTERVAL)
     }
-}
-
-fn size(appends: &[Append]) -> usize {
-    appends.iter().map(Append::size).sum()
 }
 
 impl LogPart {
     /// A log whose answers go to `replies`.
     pub(super) fn new(log: LogWriter, pace: Pace, replies: Replies) -> Self {
         let now = Instant::now();
-        Self { log, pace, replies, gauge: Gauge::default(), written_at: now, space_check: (now, 0) }
+        let (queue, retry_at) = (LogQueue::default(), None);
+        Self {
+            log,
+            queue,
+            retry_at,
+            pace,
+            replies,
+            gauge: Gauge::default(),
+            written_at: now,
+            space_check: (now, 0),
+        }
     }
 
     /// Writes on the caller's thread if that promises to be quick. Returns whether it did.
-    pub(super) fn try_in_place(&mut self, work: &[LogWork]) -> bool {
-        let [LogWork::Append(batch)] = work else { return false };
+    pub(super) fn try_in_place(&mut self, write: &LogWrite) -> bool {
         // Of a log that has been idle nothing is known, and its thread must wake for the next idle batch.
         let is_quick = self.gauge.is_quick() && self.log.owes_idle_batch() && !self.log.is_full();
-        is_quick && size(batch) <= super::IN_PLACE_BYTES_MAX && self.write(batch).is_ok()
+        let is_small = write.releases.is_empty() && write.bytes <= super::IN_PLACE_BYTES_MAX;
+        is_quick && is_small && self.queue.is_empty() && self.append(write).is_ok()
+    }
+
+    fn carry_out(&mut self, write: LogWrite) {
+        let appended = if write.appends.is_empty() { Ok(()) } else { self.append(&write) };
+        let has_failed: bool = appended.is_err();
+        let releases = match appended {
+            Ok(()) => write.releases,
+            Err(error) => {
+                // The wait can be long, and is reported once.
+                if self.retry_at.is_none() {
+                    tracing::warn!("{}; waiting for disk space", chain(&error));
+                }
+                self.queue.put_back(write)
+            }
+        };
+        self.retry_at = has_failed.then(|| Instant::now() + SPACE_INTERVAL);
+        if !releases.is_empty() {
+            let damage = self.log.release(&releases).unwrap_or_else(|error| stop(&error));
+            self.reply(damage.into_iter().collect());
+        }
+        if has_failed || !releases.is_empty() {
+            self.look_at_space();
+        }
     }
 
     /// Writes and syncs, unless there is no room.
-    fn write(&mut self, batch: &[Append]) -> Result<(), LogError> {
+    fn append(&mut self, write: &LogWrite) -> Result<(), LogError> {
         let began = Instant::now();
-        let result = self.log.append(batch);
+        let result = self.log.append(&write.appends);
         self.reply(
             result.map_err(|error| if error.is_retryable() { error } else { stop(&error) })?,
         );
         self.written_at = Instant::now();
         self.gauge.note(began, self.written_at, QUICK);
-        self.space_check.1 += size(batch);
+        self.space_check.1 += write.bytes;
         if self.space_check.1 > UNCHECKED_BYTES_MAX || self.log.is_full() {
             self.look_at_space();
         }
@@ -128,25 +128,6 @@ impl LogPart {
             let reply = self.pace.note(result);
             self.reply(reply.into_iter().collect());
         }
-    }
-
-    /// Writes the appends that have gathered, as soon as there is room. Breaks if no receiver waits
-    /// for the answers: the appends were never confirmed as durable, and nothing may be written
-    /// behind them.
-    fn append(&mut self, batch: &[Append]) -> ControlFlow<()> {
-        let mut is_waiting = false;
-        while let Err(error) = self.write(batch) {
-            if self.replies.is_closed() {
-                return ControlFlow::Break(());
-            }
-            // The wait can be long, and is reported once.
-            if !std::mem::replace(&mut is_waiting, true) {
-                tracing::warn!("{}; waiting for disk space", chain(&error));
-            }
-            self.look_at_space();
-            thread::sleep(SPACE_INTERVAL);
-        }
-        ControlFlow::Continue(())
     }
 
     fn look_at_space(&mut self) {

@@ -11,6 +11,8 @@
 //! sync of a fast disk. So the executor does small work *in place* while the thread is idle and such work
 //! has been quick ([`shared`]). The calls of the store, and their order, are the same either way.
 //!
+//! While the disk is slow, [`readers`] bring the blocks for the reads of clients into the cache, many at a time.
+//!
 //! From time to time each thread reads a part of its data only to find damage.
 //!
 //! The identity is written once in a node's life, on the executor's thread.
@@ -22,8 +24,9 @@
 
 mod engine;
 mod log;
+mod metrics;
 mod pace;
-mod reads;
+mod readers;
 mod runs;
 mod shared;
 
@@ -32,6 +35,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kv_storage::identity::IdentityFile;
+use kv_storage::scheduler::{LogQueue, Results};
 use kv_storage::vfs::{OsVfs, Vfs};
 use kv_storage::writer::LogWriter;
 use kv_storage::{OpenOptions, Opened};
@@ -39,17 +43,18 @@ use kv_types::access::Access;
 use kv_types::cluster::Identity;
 use kv_types::id::Incarnation;
 use kv_types::runs::Runs;
-use kv_types::storage::{Recovered, StorageDamage, StorageReply, StorageRequest};
+use kv_types::storage::{Read, Recovered, StorageDamage, StorageReply, StorageRequest};
 use tokio::sync::mpsc::UnboundedSender;
 
 use crate::config::settings::Settings;
 use crate::error::{ExitCode, NodeError, chain};
 use crate::net::replies::{Held, Mailbox, MemoryBudget};
 use crate::runtime::{open_files, random};
-use engine::EnginePart;
-use log::{LogPart, LogWork};
+use engine::{EnginePart, EngineWork};
+use log::LogPart;
+pub(crate) use metrics::DiskMetrics;
 use pace::Pace;
-use reads::EngineWork;
+use readers::Readers;
 use runs::RunsWriter;
 use shared::Shared;
 
@@ -60,13 +65,7 @@ const SPACE_INTERVAL: Duration = Duration::from_millis(200);
 const IN_PLACE_BYTES_MAX: usize = 256 * 1024;
 
 /// Results of one turn of a disk thread.
-#[derive(Debug, Default)]
-pub(crate) struct Answers {
-    /// The answers.
-    pub(crate) replies: Vec<StorageReply>,
-    /// Memory held by values that were read for clients.
-    pub(crate) held: Vec<Held>,
-}
+pub(crate) type Answers = Results<Held>;
 
 /// Channel for the answers of the disk's threads.
 pub(crate) type Replies = UnboundedSender<Answers>;
@@ -80,7 +79,7 @@ pub(crate) struct Disk {
     /// Requests for the engine, which wait for [`Disk::run_engine`].
     gathered: Vec<EngineWork>,
     /// The same for the log.
-    unlogged: Vec<LogWork>,
+    unlogged: LogQueue,
     /// The run that the opening has begun, with the place of the log, until the node takes it.
     pub(crate) begun: Option<(Runs, u64)>,
     /// True if the directory has data but had no file `RUNS`, as after a deliberate rollback.
@@ -88,6 +87,7 @@ pub(crate) struct Disk {
     runs: RunsWriter,
     /// The directory, for the file of the users and roles.
     pub(crate) vfs: Arc<dyn Vfs>,
+    pub(crate) metrics: Arc<DiskMetrics>,
 }
 
 /// Opens the data directory and starts the disk's threads, whose answers go to `replies`. Their
@@ -99,19 +99,19 @@ pub(crate) struct Disk {
 pub(crate) fn open(
     settings: &Settings,
     replies: Replies,
-    reply_budget: Arc<MemoryBudget>,
+    (reply_budget, metrics): (Arc<MemoryBudget>, Arc<DiskMetrics>),
     damage: Option<StorageDamage>,
 ) -> Result<(Recovered, Disk), NodeError> {
     let path = || settings.data_dir.clone();
     let directory =
         OsVfs::new(path()).map_err(|source| NodeError::DataDir { path: path(), source })?;
-    let vfs: Arc<dyn Vfs> = Arc::new(directory.clone());
+    let vfs: Arc<dyn Vfs> = Arc::new(directory.clone().observed_by(metrics.clone()));
     let drawn: u64 = random::number()?;
     let incarnation = settings.place.map_or(Incarnation(drawn), |place| place.incarnation(drawn));
     let name = settings.cluster_name.clone();
     let options = OpenOptions {
         damage,
-        tree: settings.memory.tree(),
+        tree: settings.memory.tree().with_reserve(settings.disk_reserve_bytes),
         table_files_max: open_files::tables_max(),
         ..OpenOptions::new(name, settings.id(), incarnation)
     };
@@ -141,11 +141,11 @@ pub(crate) fn open(
     }
     let log = LogWriter::new(log, Arc::clone(&vfs), settings.disk_reserve_bytes);
     let (id, pace) = (settings.id(), || Pace::new(settings.scrub_period));
-    let log = Shared::start(format!("log-{id}"), LogPart::new(log, pace(), replies.clone()))?;
-    let engine = Shared::start(
-        format!("engine-{id}"),
-        EnginePart::new(engine, pace(), reply_budget, replies),
-    )?;
+    let log = Shared::start(format!("log-{id}"), |_| LogPart::new(log, pace(), replies.clone()))?;
+    let engine = Shared::start(format!("engine-{id}"), |sink| {
+        let readers = Readers::new(sink, Arc::clone(&metrics));
+        EnginePart::new(engine, pace(), (reply_budget, replies), (readers, Arc::clone(&metrics)))
+    })?;
     Ok((
         recovered,
         Disk {
@@ -153,11 +153,12 @@ pub(crate) fn open(
             log,
             engine,
             gathered: Vec::new(),
-            unlogged: Vec::new(),
+            unlogged: LogQueue::default(),
             begun,
             runs,
             is_copy,
             vfs,
+            metrics,
         },
     ))
 }
@@ -166,13 +167,8 @@ impl Disk {
     /// Takes a request. Only the identity is stored and answered at once.
     pub(crate) fn execute(&mut self, request: StorageRequest) -> Option<StorageReply> {
         match request {
-            StorageRequest::Append(append) => match self.unlogged.last_mut() {
-                Some(LogWork::Append(batch)) => batch.push(append),
-                _ => self.unlogged.push(LogWork::Append(vec![append])),
-            },
-            StorageRequest::Release { shard, floor } => {
-                self.unlogged.push(LogWork::Release(shard, floor))
-            }
+            StorageRequest::Append(append) => self.unlogged.append(append),
+            StorageRequest::Release { shard, floor } => self.unlogged.release(shard, floor),
             StorageRequest::StoreIdentity(identity) => {
                 return Some(self.identity.store(&identity).unwrap_or_else(|error| stop(&error)));
             }
@@ -185,7 +181,7 @@ impl Disk {
             | StorageRequest::InstallSnapshot { .. }
             | StorageRequest::DropStaged { .. }
             | StorageRequest::RemoveShard { .. } => {
-                self.gathered.push(EngineWork { request, client: None });
+                self.gathered.push(EngineWork::Request(request));
             }
         }
         None
@@ -193,8 +189,8 @@ impl Disk {
 
     /// Like [`Disk::execute`], for a read or scan that a client waits for. The read is put off
     /// until there is memory for the answer.
-    pub(crate) fn read_for(&mut self, client: Arc<Mailbox>, request: StorageRequest) {
-        self.gathered.push(EngineWork { request, client: Some(client) });
+    pub(crate) fn read_for(&mut self, client: Arc<Mailbox>, read: Read) {
+        self.gathered.push(EngineWork::ClientRead(read, client));
     }
 
     /// The users and roles with which a node starts; none if it must ask the others.
@@ -221,11 +217,13 @@ impl Disk {
 
     /// Does the work for the log in place, or hands it over. Returns whether it is answered.
     pub(crate) fn run_log(&mut self, writes_in_place: bool) -> bool {
-        let work = std::mem::take(&mut self.unlogged);
-        let is_done =
-            writes_in_place && self.log.borrow().is_some_and(|mut log| log.try_in_place(&work));
-        if !is_done && !work.is_empty() {
-            self.log.hand_over(work);
+        let is_done: bool = writes_in_place
+            && (self.unlogged.only().zip(self.log.borrow()))
+                .is_some_and(|(write, mut log)| log.try_in_place(write));
+        if is_done {
+            self.unlogged.take();
+        } else if !self.unlogged.is_empty() {
+            self.log.hand_over(std::iter::from_fn(|| self.unlogged.take()).collect());
         }
         is_done
     }
@@ -250,11 +248,10 @@ impl Disk {
         self.engine.hand_over(Vec::new());
     }
 
-    /// Lets the threads finish their work. The log's thread does not wait for room if the receiver
-    /// of its answers is gone.
-    pub(crate) fn close(self) {
+    /// Lets the threads finish their work. Appends that find no room are dropped; they were never confirmed.
+    pub(crate) fn close(mut self) {
+        self.run_log(false);
         self.runs.close();
-        self.log.hand_over(self.unlogged);
         self.log.close();
         self.engine.close();
     }

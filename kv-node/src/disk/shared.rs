@@ -2,7 +2,7 @@
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::mpsc::{self, Receiver, RecvTimeoutError, Sender};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
@@ -21,43 +21,86 @@ const SLOW_COUNT_MAX: u32 = 16;
 pub(super) trait Part: Send + 'static {
     type Work: Send;
 
-    /// Does the work, and whatever else is due. Returns the time until the next turn; none to end.
-    fn turn(&mut self, work: Vec<Self::Work>) -> Option<Duration>;
+    /// Does the work, and whatever else is due. Returns the time until the next turn.
+    fn turn(&mut self, work: Vec<Self::Work>) -> Duration;
+}
+
+/// The way to a part's thread.
+#[derive(Debug)]
+struct Inbox<W> {
+    sender: Sender<Vec<W>>,
+    /// The number of messages that the thread has not taken into a turn yet.
+    queued: Arc<AtomicUsize>,
+}
+
+impl<W> Inbox<W> {
+    fn send(&self, work: Vec<W>) {
+        self.queued.fetch_add(1, Ordering::SeqCst);
+        // The thread outlives its inbox, unless it ends the process.
+        let _ = self.sender.send(work);
+    }
+}
+
+/// Lets other threads hand work to a part, without keeping its thread alive.
+#[derive(Debug)]
+pub(super) struct Sink<W>(Weak<Inbox<W>>);
+
+impl<W> Sink<W> {
+    pub(super) fn send(&self, work: Vec<W>) {
+        if let Some(inbox) = self.0.upgrade() {
+            inbox.send(work);
+        }
+    }
+}
+
+impl<W> Clone for Sink<W> {
+    fn clone(&self) -> Self {
+        Self(Weak::clone(&self.0))
+    }
+}
+
+#[cfg(test)]
+impl<W> Default for Sink<W> {
+    fn default() -> Self {
+        Self(Weak::new())
+    }
 }
 
 /// A part with its thread.
 pub(super) struct Shared<P: Part> {
-    /// The part, and the number of messages that the thread has not taken into a turn yet.
-    state: Arc<(Mutex<P>, AtomicUsize)>,
-    sender: Sender<Vec<P::Work>>,
+    part: Arc<Mutex<P>>,
+    inbox: Arc<Inbox<P::Work>>,
     thread: JoinHandle<()>,
 }
 
 impl<P: Part> Shared<P> {
-    pub(super) fn start(name: String, part: P) -> Result<Self, NodeError> {
+    pub(super) fn start(
+        name: String,
+        make: impl FnOnce(Sink<P::Work>) -> P,
+    ) -> Result<Self, NodeError> {
         let (sender, waiting) = mpsc::channel();
-        let state = Arc::new((Mutex::new(part), AtomicUsize::new(0)));
-        let shared = Arc::clone(&state);
-        let thread = thread::Builder::new().name(name).spawn(move || run(&shared, &waiting));
+        let inbox = Arc::new(Inbox { sender, queued: Arc::default() });
+        let part = Arc::new(Mutex::new(make(Sink(Arc::downgrade(&inbox)))));
+        let (shared, queued) = (Arc::clone(&part), Arc::clone(&inbox.queued));
+        let thread =
+            thread::Builder::new().name(name).spawn(move || run(&shared, &queued, &waiting));
         let thread =
             thread.map_err(|source| NodeError::System { what: "start a thread", source })?;
-        Ok(Self { state, sender, thread })
+        Ok(Self { part, inbox, thread })
     }
 
     /// The part, if the thread has nothing to do with it.
     pub(super) fn borrow(&self) -> Option<MutexGuard<'_, P>> {
-        (self.state.1.load(Ordering::SeqCst) == 0).then(|| self.state.0.try_lock().ok())?
+        (self.inbox.queued.load(Ordering::SeqCst) == 0).then(|| self.part.try_lock().ok())?
     }
 
     pub(super) fn hand_over(&self, work: Vec<P::Work>) {
-        self.state.1.fetch_add(1, Ordering::SeqCst);
-        // The thread outlives this one, unless it ends the process.
-        let _ = self.sender.send(work);
+        self.inbox.send(work);
     }
 
     /// Lets the thread finish its work.
     pub(super) fn close(self) {
-        drop(self.sender);
+        drop(self.inbox);
         // A panic there has ended the process.
         let _ = self.thread.join();
     }
@@ -69,11 +112,13 @@ impl<P: Part> std::fmt::Debug for Shared<P> {
     }
 }
 
-fn run<P: Part>((part, queued): &(Mutex<P>, AtomicUsize), waiting: &Receiver<Vec<P::Work>>) {
-    let mut patience = Some(Duration::ZERO);
-    while let Some(first) = patience.map(|patience| waiting.recv_timeout(patience))
-        && !matches!(first, Err(RecvTimeoutError::Disconnected))
-    {
+fn run<P: Part>(part: &Mutex<P>, queued: &AtomicUsize, waiting: &Receiver<Vec<P::Work>>) {
+    let mut patience = Duration::ZERO;
+    loop {
+        let first = waiting.recv_timeout(patience);
+        if matches!(first, Err(RecvTimeoutError::Disconnected)) {
+            return;
+        }
         let mut part = part.lock().unwrap_or_else(PoisonError::into_inner);
         let messages = first.into_iter().chain(waiting.try_iter());
         let taken = messages.inspect(|_| _ = queued.fetch_sub(1, Ordering::SeqCst));
@@ -109,24 +154,24 @@ mod tests {
     impl Part for Vec<u32> {
         type Work = u32;
 
-        fn turn(&mut self, work: Self) -> Option<Duration> {
+        fn turn(&mut self, work: Self) -> Duration {
             self.extend(work);
-            Some(STALL)
+            STALL
         }
     }
 
     #[test]
     fn work_in_place_never_overtakes_the_thread() {
-        let shared = Shared::start("test".into(), Vec::<u32>::new()).unwrap();
+        let shared = Shared::start("test".into(), |_| Vec::<u32>::new()).unwrap();
         for number in 0..100_000 {
             match shared.borrow().filter(|_| number % 100 > 0) {
                 Some(mut part) => part.push(number),
                 None => shared.hand_over(vec![number]),
             }
         }
-        let state = Arc::clone(&shared.state);
+        let state = Arc::clone(&shared.part);
         shared.close();
-        assert!(state.0.lock().unwrap().iter().copied().eq(0..100_000));
+        assert!(state.lock().unwrap().iter().copied().eq(0..100_000));
     }
 
     #[test]

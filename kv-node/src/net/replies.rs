@@ -36,7 +36,7 @@ use crate::security::Origin;
 /// copy.
 const READ_BYTES_MAX: usize = 16 * 1024 * 1024;
 /// Largest reply that may use the whole budget.
-pub(crate) const SMALL_REPLY_BYTES: usize = 64 * 1024;
+const SMALL_REPLY_BYTES: usize = 64 * 1024;
 /// Bytes held by the replies of a client at which the client gets no further one yet.
 const SHARE_BYTES: usize = 256 * 1024;
 /// Unanswered requests per connection.
@@ -67,9 +67,37 @@ pub(crate) struct MemoryBudget {
     times: Mutex<Histogram>,
 }
 
+/// A client that waits for a read of the store.
+#[derive(Debug)]
+pub(crate) struct Reader(pub(crate) Arc<Mailbox>);
+
+impl kv_storage::scheduler::Client for Reader {
+    type Held = Held;
+
+    fn id(&self) -> u64 {
+        self.0.id
+    }
+
+    fn is_closed(&self) -> bool {
+        self.0.is_closed()
+    }
+
+    fn response_bytes_max(&self) -> usize {
+        match self.0.allowance() {
+            Allowance::Any => usize::MAX,
+            Allowance::Small => SMALL_REPLY_BYTES,
+            Allowance::Nothing => 0,
+        }
+    }
+
+    fn hold(&self, bytes: usize) -> Held {
+        Arc::clone(&self.0).hold(bytes)
+    }
+}
+
 /// Size of the values that may be read for a client now.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Allowance {
+enum Allowance {
     /// Any value.
     Any,
     /// A value of at most [`SMALL_REPLY_BYTES`].
@@ -181,7 +209,7 @@ impl Mailbox {
     }
 
     /// Size of the values that may be read for the client now.
-    pub(crate) fn allowance(&self) -> Allowance {
+    fn allowance(&self) -> Allowance {
         if self.budget.read.load(Ordering::SeqCst) >= READ_BYTES_MAX {
             return Allowance::Nothing;
         }

@@ -5,8 +5,8 @@ use serde_json::Value;
 use super::metrics::{
     APPLIED, BACKUP_AGE, BACKUP_FAILING, BACKUP_INTERVAL, BUILD, CATCH_UP_RESTARTS, CERTIFICATE,
     CLOCK, COMMITTED, DAMAGED, DISK, DIVERGED, DURATION, ELECTIONS, FEED_LAG, FOREIGN_PEERS, FREE,
-    FULL, IN_DOUBT_AGE, IS_LEADER, MARGIN, PEER_UP, REQUESTS, ROUND_TRIP, SYNCS, TIME_PROBLEM,
-    TWINS, failures,
+    FULL, IN_DOUBT_AGE, IS_LEADER, LEVEL0, MARGIN, PEER_UP, READS, REQUESTS, ROUND_TRIP, SYNCS,
+    TIME_PROBLEM, TWINS, failures,
 };
 
 /// Rules, each with its name, severity, the time for which it must hold, its query and its summary.
@@ -60,6 +60,12 @@ pub(super) fn rules() -> String {
         KvDiskSlow: warning after "5m",
             "histogram_quantile(0.99, rate({SYNCS}_bucket[5m])) > 0.5",
             "The slowest 1% of syncs on {{ $labels.instance }} take over {{ $value | humanizeDuration }}.";
+        KvDiskReadsSlow: warning after "5m",
+            "histogram_quantile(0.99, rate({READS}_bucket[5m])) > 0.1",
+            "The slowest 1% of disk reads on {{ $labels.instance }} take over {{ $value | humanizeDuration }}.";
+        KvCompactionBehind: warning after "10m",
+            "{LEVEL0} > 12",
+            "{{ $value }} flushed memtables on {{ $labels.instance }} await compaction.";
         KvDiskFillsUp: warning after "10m",
             "{FREE} < 0.05 * {DISK} or {FREE} < 0.4 * {DISK} and predict_linear({FREE}[1h], 4 * 3600) < 0",
             "The disk of {{ $labels.instance }} has {{ $value | humanize1024 }}B left.";

@@ -3,9 +3,10 @@
 use serde_json::{Value, json};
 
 use super::metrics::{
-    APPLIED, BUILD, CLOCK, CLOSED, COMMITTED, CPU, DATA, DURATION, ELECTIONS, FREE, HINTS,
-    IN_DOUBT, IN_FLIGHT, IS_LEADER, MARGIN, MEMORY, MOVING, PEER_UP, PENDING, REQUESTS, ROUND_TRIP,
-    SLOW, STAGES, STRAYS, SYNCS, WAITERS, WRITTEN, failures,
+    APPLIED, BUILD, CACHE_HITS, CACHE_MISSES, CLOCK, CLOSED, COMMITTED, COMPACTED, CPU, DATA, DEBT,
+    DURATION, ELECTIONS, FLUSHED, FREE, GARBAGE, HINTS, IN_DOUBT, IN_FLIGHT, IS_LEADER, MARGIN,
+    MEMORY, MOVING, PEER_UP, PENDING, READS, REQUESTS, ROUND_TRIP, SLOW, STAGES, STRAYS, SYNCS,
+    TOMBSTONES, WAITERS, WRITTEN, failures,
 };
 
 const CLUSTER: &str = r#"{job="$job"}"#;
@@ -70,6 +71,15 @@ pub(super) fn detail() -> Value {
         "Memory" in bytes by "{{instance}}": "{MEMORY}{NODES}";
         "Processor" in percentunit by "{{instance}}": "rate({CPU}{NODES}{LATELY})";
         "Clock offset from Prometheus" in s by "{{instance}}": "{CLOCK}{NODES} - timestamp({CLOCK}{NODES})";
+        "Tombstones skipped by scans" in ops by "{{instance}}": "rate({TOMBSTONES}{NODES}{LATELY})";
+        "Flush and compaction throughput" in Bps by "{{instance}}":
+            "rate({FLUSHED}{NODES}{LATELY}) + rate({COMPACTED}{NODES}{LATELY})";
+        "Compaction debt" in bytes by "{{instance}}": "{DEBT}{NODES}";
+        "Garbage" in bytes by "{{instance}}": "{GARBAGE}{NODES}";
+        "Block cache hits" in ops by "{{instance}}": "rate({CACHE_HITS}{NODES}{LATELY})";
+        "Block cache misses" in ops by "{{instance}}": "rate({CACHE_MISSES}{NODES}{LATELY})";
+        "Disk reads, 99th percentile" in s by "{{instance}}":
+            "histogram_quantile(0.99, rate({READS}_bucket{NODES}{LATELY}))";
     };
     board(("kv-detail", "kv: nodes and shards"), &["instance", "shard"], panels)
 }

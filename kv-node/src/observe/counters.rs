@@ -1,11 +1,13 @@
-//! Counters of the sockets. The core has counters of its own.
+//! Counters of the sockets and the disk. The core has counters of its own.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use kv_core::observe::Histogram;
+
+use crate::disk::DiskMetrics;
 
 /// A count that only grows.
 #[derive(Debug, Default)]
@@ -44,6 +46,7 @@ pub(crate) struct Counters {
     pub(crate) dropped_frames: Counter,
     /// Frames of newer releases with content that this one does not know.
     pub(crate) unknown_frames: Counter,
+    pub(crate) disk: Arc<DiskMetrics>,
     served: Mutex<Served>,
 }
 

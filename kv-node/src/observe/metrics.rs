@@ -243,6 +243,36 @@ metrics! {
     DAMAGED: GAUGE "kv_storage_damaged" [],
         "1 from the detection of corruption until it is repaired.",
         |it, _| one(it.status.damage.is_some());
+    TABLES: GAUGE "kv_lsm_size_bytes" ["level"],
+        "Size of the SSTables on each level of the LSM tree.",
+        |_, counters| each(counters.disk.tree().level_bytes.into_iter().enumerate());
+    LEVEL0: GAUGE "kv_lsm_level0_tables" [],
+        "Flushed memtables that await their first compaction; each one slows down reads.",
+        |_, counters| one(counters.disk.tree().level_tables[0] as u64);
+    GARBAGE: GAUGE "kv_lsm_garbage_bytes" [],
+        "Estimated size of the versions in SSTables that have left the retention period.",
+        |_, counters| one(counters.disk.tree().garbage_bytes);
+    FLUSHED: COUNTER "kv_lsm_flushed_bytes_total" [],
+        "Bytes written by flushes of memtables.",
+        |_, counters| one(counters.disk.tree().counters.bytes_flushed);
+    COMPACTED: COUNTER "kv_lsm_compacted_bytes_total" [],
+        "Bytes written by compactions.",
+        |_, counters| one(counters.disk.tree().counters.bytes_compacted);
+    DEBT: GAUGE "kv_lsm_compaction_debt_bytes" [],
+        "Bytes that the pending merges have yet to read.",
+        |_, counters| one(counters.disk.tree().compaction_debt_bytes);
+    TOMBSTONES: COUNTER "kv_lsm_tombstones_skipped_total" [],
+        "Deleted keys that slowed down scans.",
+        |_, counters| one(counters.disk.tree().tombstones_skipped);
+    CACHE_HITS: COUNTER "kv_block_cache_hits_total" [],
+        "Blocks found in the block cache.",
+        |_, counters| one(counters.disk.tree().cache_hits);
+    CACHE_MISSES: COUNTER "kv_block_cache_misses_total" [],
+        "Blocks read from the page cache or the disk instead.",
+        |_, counters| one(counters.disk.tree().cache_misses);
+    READS: HISTOGRAM "kv_disk_read_duration_seconds" [],
+        "Duration of file reads, including those from the page cache.",
+        |_, counters| one(Reading::Times(counters.disk.read_times()));
     DISK: GAUGE "kv_disk_size_bytes" [],
         "Size of the file system of the data directory.",
         |it, _| one(it.report.host.disk_bytes);

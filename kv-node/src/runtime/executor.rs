@@ -40,7 +40,7 @@ use tokio::sync::{OwnedSemaphorePermit, mpsc, oneshot, watch};
 
 use crate::bootstrap::foreign_peers::ForeignPeers;
 use crate::config::settings::Settings;
-use crate::disk::{self, Answers, Disk};
+use crate::disk::{self, Answers, Disk, DiskMetrics};
 use crate::error::NodeError;
 use crate::net::clients::Asked;
 use crate::net::links::Links;
@@ -184,6 +184,7 @@ pub(crate) struct Executor {
     waiting: SerialMap<RequestHandle, (Asker, Option<OwnedSemaphorePermit>)>,
     /// The memory budget for replies.
     reply_budget: Arc<MemoryBudget>,
+    disk_metrics: Arc<DiskMetrics>,
     handle_count: u64,
     /// Shards that this node leads; only needed to log gained and lost leaderships apart from other
     /// changes of role.
@@ -227,6 +228,7 @@ impl Executor {
             spans: settings.collector.clone().map(|collector| collector.start(node.identity())),
             spinning: Spinning::new(settings.spin),
             meter: Meter::new(settings.processor_count),
+            disk_metrics: Arc::clone(&disk.metrics),
             isolation: IsolationDetector::new(settings.leader_wait, settings.timings.election_max),
             check_isolation_at: Instant::ZERO,
             handed_over: None,
@@ -392,7 +394,9 @@ impl Executor {
 
     fn on_timeout(&mut self, arrived: &mut Arrived) {
         self.share_measurements(arrived);
-        arrived.arrivals.extend(self.meter.take(self.clock.now()).map(Arrival::Load));
+        arrived
+            .arrivals
+            .extend(self.meter.take(self.clock.now(), &self.disk_metrics).map(Arrival::Load));
         self.store_runs(false);
         let duty = self.node.reaps_leases().then(|| self.node.catalog());
         self.published
@@ -470,8 +474,8 @@ impl Executor {
             self.reply(handle, ClientReply::Refused(refusal));
         }
         let (sender, stored) = mpsc::unbounded_channel();
-        let reply_budget = Arc::clone(&self.reply_budget);
-        let (recovered, disk) = disk::open(&self.settings, sender, reply_budget, Some(damage))?;
+        let shared = (Arc::clone(&self.reply_budget), Arc::clone(&self.disk_metrics));
+        let (recovered, disk) = disk::open(&self.settings, sender, shared, Some(damage))?;
         self.disk = Some(disk);
         let config = self.settings.config_of(&recovered.identity);
         let start = self.clock.node_start(random::number()?);
@@ -605,12 +609,12 @@ impl Executor {
     fn store(&mut self, request: StorageRequest) {
         // Without a disk the node is being replaced.
         let Some(disk) = &mut self.disk else { return };
-        if let StorageRequest::Read(read) = &request
-            && let Some((asker, _)) = self.waiting.get(&read.handle)
-        {
-            return disk.read_for(Arc::clone(asker.mailbox()), request);
+        match request {
+            StorageRequest::Read(read) if let Some((asker, _)) = self.waiting.get(&read.handle) => {
+                disk.read_for(Arc::clone(asker.mailbox()), read);
+            }
+            request => self.answers.extend(disk.execute(request)),
         }
-        self.answers.extend(disk.execute(request));
     }
 
     fn on_event(&mut self, event: &Event) {

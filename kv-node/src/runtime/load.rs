@@ -7,6 +7,8 @@ use kv_types::time::Instant;
 use kv_types::wire::Load;
 use rustix::time::{ClockId, clock_gettime};
 
+use crate::disk::DiskMetrics;
+
 /// The time between two measurements.
 const INTERVAL: Duration = Duration::from_secs(1);
 
@@ -17,6 +19,8 @@ struct Totals {
     /// The processor time of the executor's thread, and the time in which that has only spun.
     executor: Duration,
     spun: Duration,
+    /// The time in which the store has been busy with reads.
+    reading: Duration,
     /// The processor time of the process.
     process: Duration,
     /// The idle time of all processors of the machine; none if the system does not tell it.
@@ -24,17 +28,19 @@ struct Totals {
 }
 
 impl Totals {
-    fn read(at: Instant, spun: Duration) -> Self {
+    fn read(at: Instant, spun: Duration, disk: &DiskMetrics) -> Self {
         let of = |clock: ClockId| Duration::try_from(clock_gettime(clock)).unwrap_or_default();
         let (executor, process) = (of(ClockId::ThreadCPUTime), of(ClockId::ProcessCPUTime));
         let idle = std::fs::read_to_string("/proc/stat").ok().and_then(|text| idle_time(&text));
-        Self { at, executor, spun, process, idle }
+        Self { at, executor, spun, reading: disk.read_load(), process, idle }
     }
 
     fn load_since(self, before: Self, processor_count: NonZero<usize>) -> Load {
         let time: Duration = self.at.saturating_since(before.at);
         let worked: Duration =
             self.executor.saturating_sub(before.executor).saturating_sub(self.spun - before.spun);
+        // Either can be the limit of a node that leads all shards.
+        let worked: Duration = worked.max(self.reading - before.reading);
         // A container may use less than the machine has, and other programs take their share of that.
         let own: Duration = (time * processor_count.get() as u32)
             .saturating_sub(self.process.saturating_sub(before.process));
@@ -67,11 +73,11 @@ impl Meter {
     }
 
     /// The load since the last one; none before it is due.
-    pub(crate) fn take(&mut self, now: Instant) -> Option<Load> {
+    pub(crate) fn take(&mut self, now: Instant, disk: &DiskMetrics) -> Option<Load> {
         if self.last.is_some_and(|last| now < last.at + INTERVAL) {
             return None;
         }
-        let totals = Totals::read(now, self.spun);
+        let totals = Totals::read(now, self.spun, disk);
         Some(totals.load_since(self.last.replace(totals)?, self.processor_count))
     }
 }
@@ -86,7 +92,14 @@ mod tests {
             let ms = Duration::from_millis;
             let before = Totals { idle: Some(ms(1_000)), ..Totals::default() };
             let (at, idle) = (Instant::ZERO + ms(2_000), idle_time(stat));
-            let after = Totals { at, executor: ms(1_900), spun: ms(700), process: ms(3_000), idle };
+            let after = Totals {
+                at,
+                executor: ms(1_900),
+                spun: ms(700),
+                process: ms(3_000),
+                idle,
+                ..before
+            };
             let load: Load = after.load_since(before, NonZero::new(processor_count).unwrap());
             (load.executor_percent, load.has_spare_processor)
         };
@@ -94,5 +107,12 @@ mod tests {
         assert_eq!(load(4, "cpu  900 900 900 200 900"), (60, false), "other programs are busy");
         assert_eq!(load(2, "cpu  9 9 9 900 9"), (60, false), "the container has no more");
         assert_eq!([load(2, "").1, load(4, "").1], [false, true], "another system");
+    }
+
+    #[test]
+    fn a_store_that_is_busy_with_reads_counts_like_a_busy_executor() {
+        let (at, reading) = (Instant::ZERO + INTERVAL, INTERVAL * 9 / 10);
+        let after = Totals { at, executor: INTERVAL / 10, reading, ..Totals::default() };
+        assert_eq!(after.load_since(Totals::default(), NonZero::<usize>::MIN).executor_percent, 90);
     }
 }

@@ -96,7 +96,7 @@ impl Memory {
     pub(crate) fn tree(self) -> TreeOptions {
         let memtable_bytes = self.share(Share::Memtables) as u64 / 2;
         let cache_bytes = self.share(Share::Cache) as u64;
-        TreeOptions { memtable_bytes, cache_bytes, ..TreeOptions::new(0) }
+        TreeOptions { memtable_bytes, cache_bytes, compression: true, ..TreeOptions::new(0) }
     }
 
     /// Writes under way, and the log for members that are behind.

@@ -199,8 +199,12 @@ impl BoundNode {
             Arc::new(MemoryBudget::new(settings.memory.share(Share::Replies))),
             Arc::<Counters>::default(),
         );
-        let (mut recovered, mut disk) =
-            disk::open(&settings, stored_sender, Arc::clone(&reply_budget), None)?;
+        let (mut recovered, mut disk) = disk::open(
+            &settings,
+            stored_sender,
+            (Arc::clone(&reply_budget), Arc::clone(&counters.disk)),
+            None,
+        )?;
         let audit = Audit::open(settings.audit_file())?;
         let security = Arc::new(Security::new(
             settings.security.clone(),

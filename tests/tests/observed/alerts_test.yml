@@ -83,6 +83,20 @@ tests:
   - {<<: *fires, exp_samples: [{labels: '{alertname="KvDiskSlow"}', value: 1}]}
 - interval: 1m
   input_series:
+  - {series: 'kv_disk_read_duration_seconds_bucket{le="0.064"}', values: 0+100x30 3090+90x30}
+  - {series: 'kv_disk_read_duration_seconds_bucket{le="0.256"}', values: 0+100x60}
+  - {series: 'kv_disk_read_duration_seconds_bucket{le="+Inf"}', values: 0+100x60}
+  promql_expr_test:
+  - *quiet
+  - {<<: *fires, exp_samples: [{labels: '{alertname="KvDiskReadsSlow"}', value: 1}]}
+- interval: 1m
+  input_series:
+  - {series: 'kv_lsm_level0_tables', values: 8x30 13x30}
+  promql_expr_test:
+  - *quiet
+  - {<<: *fires, exp_samples: [{labels: '{alertname="KvCompactionBehind"}', value: 1}]}
+- interval: 1m
+  input_series:
   - {series: 'kv_disk_size_bytes', values: 1000x60}
   - {series: 'kv_disk_free_bytes', values: 300x30 290-8x30}
   promql_expr_test:

@@ -17,7 +17,7 @@
 //! A directory that is not open can be verified from end to end with [`doctor::check`].
 //!
 //! Read on in [`vfs`] (what a disk promises), [`log`] (the protocol of durability), [`lsm`],
-//! [`engine`], and [`writer`] (full disks).
+//! [`engine`], [`scheduler`] (the order of requests), and [`writer`] (full disks).
 //!
 //! **What this leaves out:** the repair of damaged data, which takes other replicas.
 
@@ -34,6 +34,7 @@ pub mod lsm;
 mod note;
 pub mod runs;
 pub mod salvage;
+pub mod scheduler;
 pub mod scrub;
 mod store;
 pub mod vfs;

@@ -84,6 +84,10 @@ mutants! {
     /// An opened log is synced, but not written again: after a failed sync only the page cache may
     /// have its end.
     SecondSyncTrusted: "second-sync-trusted",
+    /// A merge removes a table that it has passed, although an older one with some of its keys stays.
+    NewerTableRemovedFirst: "newer-table-removed-first",
+    /// The estimate of a table's garbage leaves out versions that newer ones have replaced.
+    ReplacedVersionsNotCounted: "replaced-versions-not-counted",
 }
 
 impl Mutant {

@@ -41,8 +41,9 @@ pub(in crate::kv) fn tree_options(memory: Memory, mutants: Mutants, seed: u64) -
         cache_bytes: factor * 16 * 1024,
         block_bytes: 1024,
         table_bytes: 32 * 1024,
-        base_level_bytes: 128 * 1024,
+        reserve_bytes: RESERVE_BYTES,
         level0_compact: 2,
+        compression: seed.is_multiple_of(5),
         apply_page_rows: if seed.is_multiple_of(3) { 3 } else { u32::MAX },
         mutants,
         ..TreeOptions::new(0)

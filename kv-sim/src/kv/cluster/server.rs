@@ -202,6 +202,7 @@ impl Settings {
             self.probe.clone(),
         );
         (replica.wall_clock, replica.admission) = (wall_clock, self.admission.clone());
+        replica.reads.defers_misses = self.seed.is_multiple_of(2);
         replica.meter = Meter::new(self.placing);
         replica.tap = self.is_observed.then(Tap::default);
         if let Some((runs, written)) = begun {

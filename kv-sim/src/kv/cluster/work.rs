@@ -1,31 +1,44 @@
 //! Work that waits for a server's disk, and the parts in which the disk does it.
 //!
-//! The disk does one write at a time. It takes waiting work for the log in order: the appends up to
-//! a release, and then the releases, as the log's thread of a production node does. Work for the
-//! engine goes along, also in order.
+//! The disk does one write at a time. It takes the next write of the [`LogQueue`], and the work for the engine goes
+//! along, in order.
 
-use std::collections::{BTreeMap, VecDeque};
 use std::mem;
 
+use kv_storage::scheduler::{Client, LogQueue, LogWrite};
 use kv_types::cluster::Identity;
-use kv_types::id::{LogId, ShardId};
-use kv_types::storage::{Append, StorageRequest, WRITE_BYTES_MAX};
+use kv_types::id::ShardId;
+use kv_types::storage::StorageRequest;
 
 /// Bytes that a step of the engine writes, for its simulated time.
 const STEP_BYTES: usize = 16 * 1024;
 
-/// Work for the log.
+/// The client of all reads. Simulated servers have memory for any response.
 #[derive(Debug)]
-pub(in crate::kv) enum LogWork {
-    Append(Append),
-    Release(ShardId, LogId),
+pub(in crate::kv) struct AnyClient;
+
+impl Client for AnyClient {
+    type Held = ();
+
+    fn id(&self) -> u64 {
+        0
+    }
+
+    fn is_closed(&self) -> bool {
+        false
+    }
+
+    fn response_bytes_max(&self) -> usize {
+        usize::MAX
+    }
+
+    fn hold(&self, _: usize) {}
 }
 
 /// Waiting work.
 #[derive(Debug, Default)]
 pub(in crate::kv) struct Work {
-    /// Work for the log, in its order.
-    pub(in crate::kv) log: VecDeque<LogWork>,
+    pub(in crate::kv) log: LogQueue,
     pub(in crate::kv) identity: Option<Identity>,
     /// Requests to the engine that take time, and others that must not overtake them.
     pub(in crate::kv) engine: Vec<StorageRequest>,
@@ -38,9 +51,7 @@ pub(in crate::kv) struct Work {
 /// Work that the disk does in one write.
 #[derive(Debug, Default)]
 pub(in crate::kv) struct Write {
-    pub(in crate::kv) appends: Vec<Append>,
-    /// Entries to release once the appends are done.
-    pub(in crate::kv) releases: BTreeMap<ShardId, LogId>,
+    pub(in crate::kv) log: LogWrite,
     pub(in crate::kv) identity: Option<Identity>,
     pub(in crate::kv) engine: Vec<StorageRequest>,
     pub(in crate::kv) idle_batch: bool,
@@ -56,40 +67,22 @@ impl Work {
             && !self.step
     }
 
-    /// Takes the work for one write, and leaves the rest: appends up to a release or a size, and
-    /// the releases behind them.
+    /// Takes the work for one write, and leaves the rest.
     pub(in crate::kv) fn take_one_write(&mut self) -> Write {
-        let mut write = Write {
+        Write {
+            log: self.log.take().unwrap_or_default(),
             identity: self.identity.take(),
             engine: mem::take(&mut self.engine),
             idle_batch: mem::take(&mut self.idle_batch),
             step: mem::take(&mut self.step),
-            ..Write::default()
-        };
-        let mut bytes = 0;
-        while let Some(work) = self.log.pop_front() {
-            match work {
-                LogWork::Append(append) => {
-                    bytes += append.size();
-                    let is_first = write.appends.is_empty();
-                    if !write.releases.is_empty() || !(is_first || bytes <= WRITE_BYTES_MAX) {
-                        self.log.push_front(LogWork::Append(append));
-                        break;
-                    }
-                    write.appends.push(append);
-                }
-                LogWork::Release(shard, floor) => drop(write.releases.insert(shard, floor)),
-            }
         }
-        write
     }
 }
 
 impl Write {
     pub(in crate::kv) fn bytes(&self) -> usize {
         let step = if self.step { STEP_BYTES } else { 0 };
-        let appends = self.appends.iter().map(Append::size).sum::<usize>();
-        appends + self.engine.iter().map(request_bytes).sum::<usize>() + step
+        self.log.bytes + self.engine.iter().map(request_bytes).sum::<usize>() + step
     }
 }
 

@@ -24,9 +24,7 @@
 //! The staged versions of a snapshot are kept according to its own machine. All keys under the
 //! local id of a forgotten shard are deleted anyway.
 //!
-//! Compactions follow writes, so they would leave a removed collection on an idle disk for ever. The
-//! machines therefore count what has become unreadable, and when that is a good part of the tree, all
-//! tables are written anew.
+//! Merges follow writes, so they would leave garbage on an idle disk for ever. [`garbage`] decides when to look for it.
 //!
 //! # Snapshots
 //!
@@ -46,6 +44,7 @@
 //! is applied or read. From then on the engine answers nothing, changes nothing, and gives the
 //! reason ([`Engine::unknown_version`]); its driver must end the process.
 
+mod garbage;
 mod outgoing;
 mod reading;
 mod staging;
@@ -68,9 +67,13 @@ use kv_types::machine::{
 use kv_types::op::WriteResult;
 use kv_types::storage::{Entry, Outcome, StateHash, StorageDamage, StorageReply, StorageRequest};
 
-use crate::lsm::{ClosedTree, Corruption, Tree, TreeError, TreeOptions, TreeStats, UnknownVersion};
+use crate::lsm::{
+    ClosedTree, Collection, Corruption, Threshold, Tree, TreeError, TreeOptions, TreeStats,
+    UnknownVersion,
+};
 use crate::mutants::Mutants;
 use crate::vfs::Vfs;
+use garbage::GarbageWatch;
 pub use outgoing::OPEN_MAX;
 use outgoing::Outgoing;
 use reading::ShardView;
@@ -126,8 +129,7 @@ pub struct Engine {
     has_leftovers: bool,
     /// Bytes applied since the last [`Engine::work`].
     unpaid_bytes: u64,
-    /// Bytes that have become unreadable since the last cleaning of the tree was asked for.
-    reclaimable_bytes: u64,
+    garbage: GarbageWatch,
     /// The result of steps within an apply, for the next [`Engine::work`].
     untold: Option<Result<Vec<StorageReply>, TreeError>>,
     /// Bytes of log that were applied since the memtable was begun.
@@ -188,6 +190,8 @@ impl Engine {
         let (mut tree, _) = Tree::open_closed(tree)?;
         leftovers.iter().for_each(|staged| tree.range_delete(staged.0));
         tree.set_watermarks(state.watermarks([], options.mutants));
+        // An earlier process may have ended before it had collected its garbage.
+        tree.collect_garbage(Collection::of(Threshold::Third));
         Ok(Self {
             tree: Some(tree),
             state,
@@ -215,7 +219,7 @@ impl Engine {
             unsealed_replies: Vec::new(),
             has_leftovers: false,
             unpaid_bytes: 0,
-            reclaimable_bytes: 0,
+            garbage: GarbageWatch::default(),
             untold: None,
             unsealed_log_bytes: 0,
             seal_log_bytes: u64::MAX,
@@ -272,6 +276,7 @@ impl Engine {
     /// If the entries do not follow the last applied one: the node must stop.
     pub fn apply(&mut self, shard: ShardId, mut entries: &[Entry]) -> StorageReply {
         self.catch_up();
+        self.look_at_tombstones();
         let log_bytes = entries.iter().map(|entry| entry.payload.len() as u64 + 64);
         self.unsealed_log_bytes += log_bytes.sum::<u64>();
         // Bytes that were applied before any work was due owe nothing.
@@ -286,7 +291,7 @@ impl Engine {
                 Ok(bytes) => self.unpaid_bytes += bytes,
                 Err(error) => return StorageReply::Damaged(self.give_up(error)),
             }
-            self.reclaimable_bytes += state.machine.reclaimable_bytes() - reclaimable;
+            self.garbage.new_bytes += state.machine.reclaimable_bytes() - reclaimable;
             if entries.is_empty() {
                 let Applied { outcomes, states, .. } = applied;
                 let (applied, summary) = (state.machine.applied(), state.machine.summary());
@@ -459,7 +464,10 @@ pub(crate) fn damage_of(error: TreeError) -> StorageDamage {
         TreeError::UnknownVersion(UnknownVersion { file, offset, format }) => {
             StorageDamage { file, offset, what: format.to_string() }
         }
-        TreeError::NoSpace(_) | TreeError::Write(_) | TreeError::Poisoned => {
+        TreeError::NotCached(_)
+        | TreeError::NoSpace(_)
+        | TreeError::Write(_)
+        | TreeError::Poisoned => {
             StorageDamage { file: TREE_FOLDER.into(), offset: 0, what: error.to_string() }
         }
     }

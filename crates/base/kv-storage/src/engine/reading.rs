@@ -13,7 +13,7 @@ use kv_types::storage::{Read, ReadError, StorageDamage, StorageReply};
 use kv_types::values::Datum;
 
 use super::{Engine, Shard, damage_of, malformed, no_value};
-use crate::lsm::{self, Tree, TreeError};
+use crate::lsm::{self, Prefetch, Tree, TreeError};
 
 /// Rows of a whole shard that are fetched at a time.
 const ALL_ROWS: u32 = 1_000;
@@ -139,7 +139,7 @@ fn decode_row(row: &lsm::Row) -> Result<(Key, Timestamp, Datum), TreeError> {
 }
 
 /// The key of which all stored versions begin like this.
-fn decode_prefix(prefix: &[u8]) -> Result<Key, TreeError> {
+pub(super) fn decode_prefix(prefix: &[u8]) -> Result<Key, TreeError> {
     let stored = StoredKey([prefix, &[0; 8]].concat());
     let decoded = stored.decode().map_err(|_| malformed("a row that is none"))?;
     Ok(decoded.1)
@@ -149,8 +149,27 @@ impl Engine {
     /// Reads a shard. Returns [`StorageReply::Read`], refused if the shard has not applied everything
     /// that the read must see, if the read is too old, or if the stored data are damaged.
     pub fn read(&mut self, read: &Read) -> StorageReply {
-        let Read { handle, query, timestamp, .. } = read;
-        let answer = match query {
+        let answer = self.answer_read(read);
+        self.reply_to(read, answer)
+    }
+
+    /// Like [`Engine::read`], without waiting for the disk.
+    ///
+    /// # Errors
+    /// The prefetches after which the read gets further.
+    pub(crate) fn read_cached(&mut self, read: &Read) -> Result<StorageReply, Vec<Prefetch>> {
+        self.tree.iter_mut().for_each(|tree| tree.defer_misses(true));
+        let answer = self.answer_read(read);
+        self.tree.iter_mut().for_each(|tree| tree.defer_misses(false));
+        match answer {
+            Ok(Err(TreeError::NotCached(prefetches))) => Err(prefetches),
+            answer => Ok(self.reply_to(read, answer)),
+        }
+    }
+
+    fn answer_read(&self, read: &Read) -> Result<Result<Answer, TreeError>, ReadError> {
+        let Read { query, timestamp, .. } = read;
+        match query {
             Query::Gets(keys) => self.readable_tree().map(|tree| self.gets(tree, keys, *timestamp)),
             Query::Selects(select, shards) => {
                 self.readable_tree().map(|_| self.selects(read, select, shards))
@@ -159,10 +178,18 @@ impl Engine {
                 Some(shard) => shard.machine.answer(&view, query, *timestamp),
                 None => machine::answer(&view, query, *timestamp),
             }),
-        };
+        }
+    }
+
+    fn reply_to(
+        &mut self,
+        read: &Read,
+        answer: Result<Result<Answer, TreeError>, ReadError>,
+    ) -> StorageReply {
         let result = answer
             .and_then(|answer| answer.map_err(|error| ReadError::Damaged(self.give_up(error))));
-        StorageReply::Read { handle: *handle, result }
+        self.look_at_tombstones();
+        StorageReply::Read { handle: read.handle, result }
     }
 
     fn readable_tree(&self) -> Result<&Tree, ReadError> {
@@ -181,6 +208,7 @@ impl Engine {
         at: Timestamp,
     ) -> Result<Answer, TreeError> {
         let (mut results, mut bytes_left) = (Vec::with_capacity(keys.len()), BATCH_BYTES_MAX);
+        let mut prefetches: Vec<Prefetch> = Vec::new();
         for key in keys {
             let readable = key.as_ref().and_then(|(shard, at_least, key)| {
                 let shard: &Shard = self.state.shards.get(shard)?;
@@ -191,12 +219,22 @@ impl Engine {
             let result: Option<Lookup> = match readable {
                 Some((shard, key)) => {
                     let view = ShardView::new(tree, shard.local_id);
-                    machine::look_up(&view, key, at, &mut bytes_left)?
+                    match machine::look_up(&view, key, at, &mut bytes_left) {
+                        // The other keys are looked up all the same, so that their blocks are read in parallel.
+                        Err(TreeError::NotCached(missed)) => {
+                            prefetches.extend(missed);
+                            continue;
+                        }
+                        result => result?,
+                    }
                 }
                 None => Some(Lookup::Skipped),
             };
             let Some(result) = result else { return Ok(Answer::NeedsTime { next: None }) };
             results.push(result);
+        }
+        if !prefetches.is_empty() {
+            return Err(TreeError::NotCached(prefetches));
         }
         Ok(Answer::Lookups(Lookups { at, results }))
     }

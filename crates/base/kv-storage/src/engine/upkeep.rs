@@ -11,12 +11,7 @@ use crate::scrub::Scrubbed;
 /// Work of a step when nothing was written since the last one.
 const IDLE_STEP_BYTES: u64 = 256 * 1024;
 
-/// The unreadable share of the tree that starts a cleaning, as a divisor.
-const CLEANING_SHARE: u64 = 4;
-/// The least bytes that are worth it, as a divisor of the log between two flushes: 1 MiB by default.
-const CLEANING_LEAST: u64 = 256;
-
-/// Memtable and log that an engine at rest may keep, as such a divisor: 4 MiB by default.
+/// Memtable and log that an engine at rest may keep, as a divisor of the log between two flushes: 4 MiB by default.
 const REST_SHARE: u64 = 64;
 
 /// The time without requests after which an engine should rest.
@@ -41,12 +36,6 @@ impl Engine {
         self.unpaid_bytes == 0 && self.unsealed_replies.is_empty() && !is_awaited
     }
 
-    /// Returns true while the space of removed data is freed. That work has no proportion to what is applied, so a
-    /// driver that applies without pause must add steps that could wait.
-    pub fn is_reclaiming(&self) -> bool {
-        self.tree.as_ref().is_some_and(Tree::is_reclaiming)
-    }
-
     /// Gives memory back: drops cached blocks, and makes a flush due if that frees much. A driver calls it
     /// from time to time while there have been no requests for [`REST_AFTER`].
     pub fn rest(&mut self) {
@@ -61,18 +50,11 @@ impl Engine {
             || self.unsealed_log_bytes >= self.seal_log_bytes
             || !self.unsealed_replies.is_empty()
             || self.has_leftovers
-            || self.is_cleaning_due(tree)
+            || self.is_collection_due(tree)
     }
 
-    /// One may be due during another. Its flush then gives that one newer watermarks, so that it does not go on
-    /// copying what has become unreadable meanwhile.
-    fn is_cleaning_due(&self, tree: &Tree) -> bool {
-        self.reclaimable_bytes > self.seal_log_bytes / CLEANING_LEAST
-            && !tree.is_cleaning_wanted()
-            && self.reclaimable_bytes >= tree.bytes() / CLEANING_SHARE
-    }
-
-    /// Returns true if the last step found no room on the disk. The next one tries again.
+    /// Returns true if the last step found no room on the disk, and no compaction can make any. The next step tries
+    /// again.
     pub fn is_full(&self) -> bool {
         self.is_full
     }
@@ -137,7 +119,8 @@ impl Engine {
 
     /// Turns the result of a step into replies, and gives up if necessary.
     fn answer(&mut self, result: Result<(), TreeError>) -> Result<Vec<StorageReply>, TreeError> {
-        self.is_full = matches!(result, Err(TreeError::NoSpace(_)));
+        let can_compact: bool = self.tree.as_ref().is_some_and(Tree::is_compaction_due);
+        self.is_full = matches!(result, Err(TreeError::NoSpace(_))) && !can_compact;
         match result {
             Ok(()) => Ok(self.take_flushed()),
             Err(error @ (TreeError::Corruption(_) | TreeError::Read { .. })) => {
@@ -184,12 +167,11 @@ impl Engine {
         let metadata = self.state.encode(&staged);
         let watermarks = self.state.watermarks(self.staged.values(), self.mutants);
         let applied = self.all_applied();
-        let cleans = self.tree.as_ref().is_some_and(|tree| self.is_cleaning_due(tree));
+        let collection = self.take_collection();
         if let Some(tree) = &mut self.tree {
             tree.seal(metadata.into(), watermarks);
-            if cleans {
-                tree.clean_after_flush();
-                self.reclaimable_bytes = 0;
+            if let Some(collection) = collection {
+                tree.collect_garbage_after_flush(collection);
             }
             (self.unsealed_log_bytes, self.has_leftovers) = (0, false);
             let replies = std::mem::take(&mut self.unsealed_replies);
@@ -240,10 +222,13 @@ fn flush_all(tree: &mut Tree) -> Result<(), TreeError> {
 }
 
 fn idle_step(tree: &mut Tree) -> Result<(), TreeError> {
-    if tree.sealed_count() > 0 {
-        tree.flush_step(IDLE_STEP_BYTES)?;
-    } else if tree.is_compaction_due() {
+    if tree.sealed_count() == 0 {
+        return tree.compact_step(IDLE_STEP_BYTES).map(drop);
+    }
+    let flushed = tree.flush_step(IDLE_STEP_BYTES).map(drop);
+    // A compaction may make room for the flush.
+    if let Err(TreeError::NoSpace(_)) = flushed {
         tree.compact_step(IDLE_STEP_BYTES)?;
     }
-    Ok(())
+    flushed
 }

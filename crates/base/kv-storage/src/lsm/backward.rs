@@ -7,6 +7,8 @@ use kv_types::id::Timestamp;
 
 use super::error::TreeError;
 use super::key::{is_tombstone, prefix_of};
+use super::prefetch::Access;
+use super::tombstones::Skipped;
 use super::view::{Page, ReadView, Row};
 
 /// The most keys that one page looks at, existing or not.
@@ -24,9 +26,22 @@ impl ReadView {
         at: Timestamp,
         (rows_max, bytes_max): (usize, usize),
     ) -> Result<Page, TreeError> {
+        let access =
+            || Access::ScanBackward { from: from.into(), to: to.into(), rows_max, bytes_max };
+        let page = self.walk_backward((from, to), at, (rows_max, bytes_max));
+        page.map_err(|error| self.with_prefetch(error, at, access))
+    }
+
+    fn walk_backward(
+        &self,
+        (from, to): (&[u8], &[u8]),
+        at: Timestamp,
+        (rows_max, bytes_max): (usize, usize),
+    ) -> Result<Page, TreeError> {
         let (mut rows, mut bytes, mut end): (Vec<Row>, usize, Vec<u8>) = (Vec::new(), 0, to.into());
         // The last key below `end` in each memtable and run; `end` itself while it is not known.
         let mut lasts = vec![Some(end.clone()); self.memtables.len() + self.version.runs().count()];
+        let mut skipped = Skipped::default();
         for _ in 0..PAGE_KEYS_MAX {
             for (source, last) in lasts.iter_mut().enumerate() {
                 if last.as_ref() == Some(&end) {
@@ -35,18 +50,25 @@ impl ReadView {
             }
             let Some(prefix) = lasts.iter().flatten().max().filter(|it| it.as_slice() >= from)
             else {
+                self.tombstones.record(skipped);
                 return Ok(Page { rows, next: None });
             };
-            if let Some((version, value)) = self.get(prefix, at)?.filter(|it| !is_tombstone(&it.1))
-            {
-                bytes += prefix.len() + value.len();
-                if !rows.is_empty() && (rows.len() >= rows_max || bytes > bytes_max) {
-                    break;
+            match self.get(prefix, at)? {
+                Some((version, value)) if is_tombstone(&value) => {
+                    skipped.add_version(prefix, version)
                 }
-                rows.push(Row { prefix: prefix.clone().into(), version, value });
+                Some((version, value)) => {
+                    bytes += prefix.len() + value.len();
+                    if !rows.is_empty() && (rows.len() >= rows_max || bytes > bytes_max) {
+                        break;
+                    }
+                    rows.push(Row { prefix: prefix.clone().into(), version, value });
+                }
+                None => {}
             }
             end.clone_from(prefix);
         }
+        self.tombstones.record(skipped);
         Ok(Page { rows, next: Some(end) })
     }
 

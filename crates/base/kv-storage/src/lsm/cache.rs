@@ -14,6 +14,8 @@ use bytes::Bytes;
 /// Cost of a slot besides the bytes of its block.
 const SLOT_BYTES: u64 = 96;
 const NO_SLOT: u32 = u32::MAX;
+/// The largest block that is prefetched. Many threads may each hold one, outside of any budget.
+const PREFETCH_BYTES_MAX: u64 = 1 << 20;
 
 /// The last known slot of each block of a table. The slot may have been reused since.
 pub(super) struct Slots(Vec<AtomicU32>);
@@ -31,6 +33,35 @@ impl Slots {
 impl fmt::Debug for Slots {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "Slots({})", self.0.len())
+    }
+}
+
+/// What a read does with a block that is not in the cache.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum OnMiss {
+    /// It takes the block from the disk.
+    Read,
+    /// It fails, unless the block is too large for a prefetch.
+    Defer,
+    /// It takes the block from the disk, unless the block is too large for a prefetch.
+    Prefetch,
+}
+
+/// The way of a read to its blocks.
+#[derive(Clone, Debug)]
+pub(super) struct CacheAccess {
+    pub(super) blocks: Arc<BlockCache>,
+    pub(super) on_miss: OnMiss,
+}
+
+impl CacheAccess {
+    /// Returns whether a missing block of this size is read from the disk.
+    pub(super) fn may_read(&self, bytes: u64) -> bool {
+        match self.on_miss {
+            OnMiss::Read => true,
+            OnMiss::Defer => bytes > PREFETCH_BYTES_MAX,
+            OnMiss::Prefetch => bytes <= PREFETCH_BYTES_MAX,
+        }
     }
 }
 
@@ -89,10 +120,7 @@ impl BlockCache {
                 slot.was_used = true;
                 slot.content.clone()
             });
-        match found {
-            Some(_) => ring.hit_count += 1,
-            None => ring.miss_count += 1,
-        }
+        ring.hit_count += u64::from(found.is_some());
         found
     }
 
@@ -101,6 +129,7 @@ impl BlockCache {
         let owner_of_slot = Arc::downgrade(owner);
         let slot = Slot { owner: owner_of_slot, block: block as u32, content, was_used: false };
         let mut ring = self.lock();
+        ring.miss_count += 1;
         let cost = slot.cost();
         if cost > ring.capacity {
             return;
@@ -137,7 +166,7 @@ impl BlockCache {
         self.lock().used
     }
 
-    /// Number of lookups that found their block, and of those that did not.
+    /// Number of lookups that found their block, and of blocks that had to be read.
     pub(super) fn hits_and_misses(&self) -> (u64, u64) {
         let ring = self.lock();
         (ring.hit_count, ring.miss_count)

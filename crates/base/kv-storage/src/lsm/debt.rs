@@ -3,10 +3,14 @@
 //! A flush should be complete when the active memtable is half full, and a compaction of level 0
 //! before the level has twice as many tables as start one. The rest of the work, and the number of
 //! bytes that can be written until then, determine the bytes of work that each written byte has to
-//! pay for. Evenly paid work needs no pause at the end.
+//! pay for. Evenly paid work needs no pause at the end. Major merges and garbage have no such deadline,
+//! and are paid at a fixed rate.
 
 use super::tree::Tree;
-use super::version::LEVEL_MAX;
+
+/// The bytes of a major merge or a collection that each written byte pays for. Meanwhile level 0 has few levels to go
+/// to, so a lower rate would make the minor merges costlier; a higher one would slow the writers more.
+const BACKGROUND_RATE: u64 = 8;
 
 /// Work for each byte that is written.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -49,6 +53,13 @@ pub(super) fn of(tree: &Tree) -> Debt {
     let tables_left = (2 * compact).min(stop).saturating_sub(level0).max(1);
     let compaction_room =
         (tables_left * options.memtable_bytes).saturating_sub(active).max(room_min);
+    let is_due: bool = tree.is_compaction_due();
+    let has_background_work: bool =
+        tree.schedule.major_bytes_left().is_some() || tree.is_reclaiming();
+    let background_work: u64 =
+        if has_background_work { BACKGROUND_RATE * compaction_room } else { 0 };
+    // What is not due waits for disk space, which no writer can pay for.
+    let compaction_work: u64 = if is_due { minor_work(tree) + background_work } else { 0 };
     let unflushed = tree.sealed.len() as u64;
     let flush_pressure = match unflushed {
         0 => 0,
@@ -58,7 +69,7 @@ pub(super) fn of(tree: &Tree) -> Debt {
         level0.saturating_sub(2 * compact) * 1000 / stop.saturating_sub(2 * compact).max(1);
     Debt {
         flush: Share { work: flush_work(tree), room: flush_room },
-        compaction: Share { work: compaction_work(tree), room: compaction_room },
+        compaction: Share { work: compaction_work.max(u64::from(is_due)), room: compaction_room },
         pressure: flush_pressure.max(level0_pressure).min(1000),
     }
 }
@@ -70,23 +81,10 @@ fn flush_work(tree: &Tree) -> u64 {
     waiting.map(|bytes| bytes + 1).sum::<u64>().saturating_sub(done)
 }
 
-/// The rest of the current compaction, and an estimate of all others that are due.
-fn compaction_work(tree: &Tree) -> u64 {
-    let (version, options) = (&tree.view.version, &tree.disk.options);
-    let under_way = tree.compaction.as_ref();
-    let targets = version.targets(options);
-    let mut work = under_way.map_or(0, |job| job.remaining().max(1));
-    let is_under_way = |level| {
-        under_way.is_some_and(|job| job.plan.inputs.first().is_some_and(|(from, _)| *from == level))
-    };
-    if version.level0.len() >= options.level0_compact && !is_under_way(0) {
-        let base = version.base_level(options);
-        work += version.level_bytes(0) + version.level_bytes(base);
-    }
-    for (level, target) in targets.iter().enumerate().take(LEVEL_MAX).skip(1) {
-        let excess = version.level_bytes(level).saturating_sub(*target);
-        // Each byte that goes down meets about half as many as it has room for there.
-        work += excess + excess.saturating_mul(options.level_multiplier) / 2;
-    }
-    work.max(u64::from(tree.is_compaction_due()))
+/// The bytes that remain to be read until level 0 is small again.
+pub(super) fn minor_work(tree: &Tree) -> u64 {
+    let version = &tree.view.version;
+    let is_due: bool = version.level0.len() >= tree.disk.options.level0_compact;
+    let unplanned: u64 = if is_due { version.level_bytes(0) } else { 0 };
+    tree.schedule.minor_bytes_left().unwrap_or(unplanned)
 }

@@ -43,6 +43,7 @@ impl Disk {
             TreeError::Corruption(_)
             | TreeError::UnknownVersion(_)
             | TreeError::Read { .. }
+            | TreeError::NotCached(_)
             | TreeError::NoSpace(_) => {
                 self.discard(number);
             }

@@ -4,6 +4,8 @@ use std::io;
 
 use kv_types::machine::UnknownFormat;
 
+use super::prefetch::Prefetch;
+
 /// Stored bytes that have changed since they were written. The replica cannot be trusted until it
 /// is repaired from others.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -50,6 +52,10 @@ pub enum TreeError {
         #[source]
         source: io::Error,
     },
+    /// A read that must not wait for the disk needs blocks from there. *Nothing was changed; repeat it after the
+    /// prefetches.*
+    #[error("a block is not in the cache")]
+    NotCached(Vec<Prefetch>),
     /// The disk is full. *Nothing was changed; the step may be repeated when there is room.*
     #[error("not enough disk space to write to the LSM tree")]
     NoSpace(#[source] io::Error),
@@ -65,7 +71,7 @@ impl TreeError {
     /// Returns true if the same call can succeed later, on the same open tree.
     pub fn is_retryable(&self) -> bool {
         match self {
-            Self::Read { .. } | Self::NoSpace(_) => true,
+            Self::Read { .. } | Self::NotCached(_) | Self::NoSpace(_) => true,
             Self::Corruption(_) | Self::UnknownVersion(_) | Self::Write(_) | Self::Poisoned => {
                 false
             }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+use super::compaction::Collection;
 use super::disk::Disk;
 use super::error::TreeError;
 use super::key::local_id_of;
@@ -22,6 +23,8 @@ pub(super) struct Sealed {
     pub(super) watermarks: Watermarks,
     /// Local ids that were deleted while the memtable was active.
     pub(super) ids_deleted: Vec<u32>,
+    /// The garbage to collect once these watermarks are durable.
+    pub(super) collection: Option<Collection>,
 }
 
 /// A flush in the making.

@@ -56,6 +56,7 @@ impl Tree {
         (self.ids_deleted, self.metadata) = (ids_deleted, metadata);
         self.share_cache();
         self.disk.settle();
+        self.schedule.on_edit();
         Ok(())
     }
 
@@ -107,6 +108,6 @@ impl Tree {
         let all = listed.chain(begun).chain(&self.retired);
         let pinned: u64 = all.map(|table| table.memory()).sum();
         let budget = self.disk.options.cache_bytes;
-        self.view.cache.set_capacity(budget.saturating_sub(pinned).max(budget / 8));
+        self.view.cache.blocks.set_capacity(budget.saturating_sub(pinned).max(budget / 8));
     }
 }

@@ -13,8 +13,8 @@
 //! - A *flush* writes a sealed memtable to a *table* of level 0. One edit of the *manifest* makes
 //!   the table, the metadata and the range deletions part of the tree. So the tables hold exactly
 //!   the entries that the metadata record as applied, and the log up to there may be released.
-//! - A *compaction* merges tables into the next level, and leaves out versions that cannot be read
-//!   any more.
+//! - A [*compaction*](compaction) merges runs of tables, or rewrites one table, and leaves out versions that cannot be
+//!   read any more.
 //! - A read asks memtables, level 0 and the levels in this order; the first version at or below the
 //!   read's timestamp is the newest. Bloom filters spare most tables, the block cache most reads.
 //!
@@ -39,14 +39,15 @@
 //! - Writes should pause at a [`Debt::pressure`] of 1000.
 //!
 //! **What this leaves out:** partitioned filters
-//! and indexes (they are in memory, about 2 % of the data), compaction of one level by several
-//! jobs, bulk loading of sorted entries.
+//! and indexes (they are in memory, about 2 % of the data), compaction by several
+//! threads, bulk loading of sorted entries.
 
 mod backward;
 mod block;
 mod bloom;
 mod cache;
 mod checkpoint;
+mod compacting;
 mod compaction;
 mod debt;
 mod disk;
@@ -59,22 +60,26 @@ mod memtable;
 mod merge;
 mod open;
 mod options;
+mod prefetch;
 mod retention;
 mod scrub;
 mod stats;
 mod table;
 #[cfg(test)]
 mod tests;
+mod tombstones;
 mod tree;
 mod verify;
 mod version;
 mod view;
 
+pub(crate) use compaction::{Collection, Threshold};
 pub use debt::{Debt, Share};
 pub use error::{Corruption, TreeError, UnknownVersion};
 pub use key::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
 pub(crate) use open::ClosedTree;
 pub use options::TreeOptions;
+pub use prefetch::Prefetch;
 pub use retention::Watermarks;
 pub use stats::{TreeCounters, TreeStats};
 pub use tree::{Progress, Tree};

@@ -34,11 +34,11 @@ pub(super) struct Found {
 /// - No two tables of a level from 1 on have versions of the same key.
 #[derive(Debug, Default)]
 pub(super) struct State {
-    next_number: u64,
+    pub(super) next_number: u64,
     /// Tables with their levels, by number.
     pub(super) tables: BTreeMap<u64, (u8, TableMeta)>,
-    ids_deleted: BTreeSet<u32>,
-    metadata: Bytes,
+    pub(super) ids_deleted: BTreeSet<u32>,
+    pub(super) metadata: Bytes,
 }
 
 /// A tree that was read, and not changed yet.

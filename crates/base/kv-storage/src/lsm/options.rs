@@ -23,10 +23,8 @@ pub struct TreeOptions {
     pub bloom_bits_per_key: usize,
     /// Size at which compaction starts the next table.
     pub table_bytes: u64,
-    /// Least size of a level between level 0 and the last one.
-    pub base_level_bytes: u64,
-    /// Size of each level relative to the one above.
-    pub level_multiplier: u64,
+    /// The free space below which the disk counts as full. Within twice as much, any garbage is worth a compaction.
+    pub reserve_bytes: u64,
     /// Count of tables in level 0 from which they are compacted.
     pub level0_compact: usize,
     /// Count of tables in level 0 at which writes should stand still.
@@ -50,15 +48,25 @@ impl TreeOptions {
             block_bytes: 4096,
             restart_interval: 8,
             bloom_bits_per_key: 10,
-            table_bytes: 32 << 20,
-            base_level_bytes: 256 << 20,
-            level_multiplier: 10,
+            table_bytes: 16 << 20,
+            reserve_bytes: 0,
             level0_compact: 4,
             level0_stop: 12,
             compression: false,
             apply_page_rows: u32::MAX,
             mutants: Mutants::NONE,
         }
+    }
+
+    /// The same options with a disk reserve, and with tables so small that a piece of compaction takes a third of it.
+    #[must_use]
+    pub fn with_reserve(self, reserve_bytes: u64) -> Self {
+        Self { reserve_bytes, table_bytes: self.table_bytes.min(reserve_bytes / 16), ..self }
+    }
+
+    /// The most that one piece of compaction writes, unless a single key has more versions than fit into a table.
+    pub(super) fn piece_bytes_max(&self) -> u64 {
+        5 * self.table_bytes
     }
 
     /// Limit of the tree's memory: memtables, blocks, filters and indexes.

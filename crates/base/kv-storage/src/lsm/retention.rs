@@ -50,6 +50,20 @@ impl Watermarks {
     pub fn get(&self, local_id: u32) -> Timestamp {
         self.listed.get(&local_id).copied().unwrap_or(self.others)
     }
+
+    /// That of a stored key.
+    pub(super) fn of_key(&self, prefix: &[u8]) -> Timestamp {
+        let place = prefix.first_chunk::<8>();
+        let own = place.and_then(|place| self.keyspaces.get(&u64::from_be_bytes(*place)));
+        own.copied().unwrap_or_else(|| self.get(local_id_of(prefix)))
+    }
+}
+
+/// Returns true if a stored key is that of a row of a feed.
+pub(super) fn is_of_feed(prefix: &[u8]) -> bool {
+    prefix
+        .first_chunk::<8>()
+        .is_some_and(|place| KeyspaceId(u64::from_be_bytes(*place) as u32).is_of_feed())
 }
 
 /// Decides entry by entry, in key order.
@@ -74,9 +88,14 @@ impl Retention {
         Self { watermarks, watermark, prefix, version: None, is_settled: false, is_of_feed: false }
     }
 
-    /// Takes back the last decision, on the first entry of a key, so that it can be asked again.
-    pub(super) fn forget(&mut self) {
-        self.version = None;
+    /// Returns true if the last entry was a version of this key.
+    pub(super) fn is_at(&self, prefix: &[u8]) -> bool {
+        self.version.is_some() && self.prefix == prefix
+    }
+
+    /// The watermark of the last entry.
+    pub(super) fn watermark(&self) -> Timestamp {
+        self.watermark
     }
 
     /// Returns true if an entry is kept. `is_bottom` is true if no table outside of the step has
@@ -89,7 +108,7 @@ impl Retention {
     ) -> bool {
         let prefix = prefix_of(key);
         let version = version_of(key);
-        if self.version.is_none() || self.prefix != prefix {
+        if !self.is_at(prefix) {
             self.begin_key(prefix);
         } else if self.version == Some(version) {
             // An older copy of the same version.
@@ -110,12 +129,8 @@ impl Retention {
         let place = prefix.first_chunk::<8>();
         // Most keys are of the same local id and keyspace as the one before.
         if self.version.is_none() || place.is_none() || self.prefix.first_chunk() != place {
-            let own =
-                place.and_then(|place| self.watermarks.keyspaces.get(&u64::from_be_bytes(*place)));
-            self.is_of_feed = place
-                .is_some_and(|place| KeyspaceId(u64::from_be_bytes(*place) as u32).is_of_feed());
-            self.watermark =
-                own.copied().unwrap_or_else(|| self.watermarks.get(local_id_of(prefix)));
+            self.is_of_feed = is_of_feed(prefix);
+            self.watermark = self.watermarks.of_key(prefix);
         }
         self.prefix.clear();
         self.prefix.extend_from_slice(prefix);
@@ -190,21 +205,5 @@ mod tests {
         assert!(keeps(0xd000_0001, 5));
         assert_eq!([5, 6].map(|version| keeps(0xe000_0001, version)), [false, true]);
         assert_eq!([9, 10].map(|version| keeps(0xe000_0002, version)), [false, true]);
-    }
-
-    /// A compaction that ends a table asks for the first entry of the next one again.
-    #[test]
-    fn question_is_asked_again_after_it_was_taken_back() {
-        let listed = BTreeMap::from([(1, Timestamp(0)), (2, Timestamp(9))]);
-        let mut retention = Retention::new(Watermarks::of(listed));
-        let mut keeps = |local_id, version| {
-            let (key, value) = entry(local_id, version);
-            let keeps = retention.keeps(&key, value, |_| true);
-            retention.forget();
-            (keeps, retention.keeps(&key, value, |_| true))
-        };
-        assert_eq!(keeps(1, 9), (true, true));
-        assert_eq!(keeps(2, 9), (true, true));
-        assert_eq!(keeps(3, 7), (true, true));
     }
 }

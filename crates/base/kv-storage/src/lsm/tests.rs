@@ -20,7 +20,7 @@ use kv_types::machine::{LocalShardId, StoredKey};
 use kv_types::op::Key;
 use kv_types::rng::Rng;
 
-use super::{ReadView, Scan, Tree, TreeError, TreeOptions, Watermarks};
+use super::{Collection, ReadView, Scan, Threshold, Tree, TreeError, TreeOptions, Watermarks};
 use crate::mutants::Mutants;
 use crate::vfs::{SimDisk, Vfs};
 
@@ -35,8 +35,6 @@ fn small_options() -> TreeOptions {
         block_bytes: 200,
         restart_interval: 3,
         table_bytes: 1500,
-        base_level_bytes: 2000,
-        level_multiplier: 3,
         level0_compact: 2,
         level0_stop: 6,
         ..TreeOptions::new(OWNER)

@@ -1,13 +1,15 @@
 //! The open tree: writing, and the steps that keep it in shape.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::io;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use kv_types::id::Timestamp;
 
+use super::cache::{BlockCache, CacheAccess, OnMiss};
 use super::checkpoint;
-use super::compaction::{self, CompactionJob, Plan, PlanKind};
+use super::compaction::{Piece, Schedule};
 use super::debt::{self, Debt};
 use super::disk::Disk;
 use super::error::TreeError;
@@ -57,17 +59,16 @@ pub struct Tree {
     pub(super) metadata: Bytes,
     /// Timestamps from which on the versions of each local id can be read, according to the
     /// metadata.
-    watermarks: Watermarks,
+    pub(super) watermarks: Watermarks,
     pub(super) flush: Option<FlushJob>,
-    pub(super) compaction: Option<CompactionJob>,
+    pub(super) compaction: Option<Piece>,
+    pub(super) schedule: Schedule,
+    /// The free space after a flush that found no room; none if the last one did.
+    flush_failed_at: Option<u64>,
     /// Tables that have left the tree, but may be part of a view.
     pub(super) retired: Vec<Arc<Table>>,
     /// Position of the search for damage.
     pub(super) scrub_position: ScrubPosition,
-    is_full_compaction_wanted: bool,
-    /// True if a cleaning begins once all sealed memtables are flushed and the last one has ended.
-    is_cleaning_wanted: bool,
-    cleaning: Option<compaction::Cleaning>,
     is_poisoned: bool,
     pub(super) counters: TreeCounters,
 }
@@ -93,12 +94,16 @@ impl Tree {
         let options = disk.options;
         let pool = Arc::new(Pool::new(options.memtable_bytes));
         let clean_from = ids_deleted.iter().map(|id| (*id, disk.next_number)).collect();
-        let tree = Self {
+        let mut tree = Self {
             view: ReadView {
                 memtables: vec![Arc::new(Memtable::new(pool.clone()))],
                 version: Arc::new(version),
                 deleted: Arc::new(ids_deleted.clone()),
-                cache: Arc::new(super::cache::BlockCache::new(options.cache_bytes)),
+                cache: CacheAccess {
+                    blocks: Arc::new(BlockCache::new(options.cache_bytes)),
+                    on_miss: OnMiss::Read,
+                },
+                tombstones: Arc::default(),
             },
             pool,
             disk,
@@ -112,15 +117,18 @@ impl Tree {
             watermarks: Watermarks::everywhere(Timestamp(0)),
             flush: None,
             compaction: None,
+            schedule: Schedule::default(),
+            flush_failed_at: None,
             retired: Vec::new(),
             scrub_position: ScrubPosition::default(),
-            is_full_compaction_wanted: false,
-            is_cleaning_wanted: false,
-            cleaning: None,
             is_poisoned: false,
             counters: TreeCounters::default(),
         };
         tree.share_cache();
+        tree.look_at_space();
+        if tree.view.version.bytes() > 0 || !tree.ids_deleted.is_empty() {
+            tree.schedule.on_edit();
+        }
         Ok((tree, metadata))
     }
 
@@ -193,6 +201,11 @@ impl Tree {
         self.view.scan(scan, rows_max, bytes_max)
     }
 
+    /// Makes reads fail with [`TreeError::NotCached`] where they would wait for the disk, or ends that.
+    pub(crate) fn defer_misses(&mut self, defers: bool) {
+        self.view.cache.on_miss = if defers { OnMiss::Defer } else { OnMiss::Read };
+    }
+
     pub(crate) fn apply_page_rows(&self) -> u32 {
         self.disk.options.apply_page_rows
     }
@@ -205,7 +218,7 @@ impl Tree {
     /// Gives up the memory that only saves time. Returns the size of the active memtable.
     pub(crate) fn shed_memory(&self) -> u64 {
         self.pool.clear();
-        self.view.cache.clear();
+        self.view.cache.blocks.clear();
         self.view.memtables[0].read().content_bytes()
     }
 
@@ -225,7 +238,13 @@ impl Tree {
     pub fn seal(&mut self, metadata: Bytes, watermarks: Watermarks) {
         let memtable = self.view.memtables[0].clone();
         let ids_deleted = std::mem::take(&mut self.active_ids_deleted);
-        self.sealed.push_back(Sealed { memtable, metadata, watermarks, ids_deleted });
+        self.sealed.push_back(Sealed {
+            memtable,
+            metadata,
+            watermarks,
+            ids_deleted,
+            collection: None,
+        });
         self.view.memtables.insert(0, Arc::new(Memtable::new(self.pool.clone())));
     }
 
@@ -241,6 +260,7 @@ impl Tree {
     pub fn flush_step(&mut self, budget: u64) -> Result<Progress, TreeError> {
         self.check_poison()?;
         self.collect();
+        self.check_flush_can_fit()?;
         let Some(sealed) = self.sealed.front() else { return Ok(Progress::default()) };
         let mut job = match self.flush.take() {
             Some(job) => job,
@@ -257,10 +277,27 @@ impl Tree {
             Ok(false) => self.flush = Some(job),
             Err(error) => {
                 job.abort(&self.disk, &error);
+                if matches!(error, TreeError::NoSpace(_)) {
+                    self.flush_failed_at = Some(self.look_at_space());
+                }
                 return Err(self.failed(error));
             }
         }
         Ok(Progress { bytes_done, is_more_due: !self.sealed.is_empty() })
+    }
+
+    /// Keeps a flush that has found no room from filling the disk again and again.
+    fn check_flush_can_fit(&mut self) -> Result<(), TreeError> {
+        let (Some(failed_at), Some(sealed)) = (self.flush_failed_at, self.sealed.front()) else {
+            return Ok(());
+        };
+        // The table may be much smaller, so any real gain is worth another attempt.
+        let bytes_max: u64 = sealed.memtable.read().content_bytes();
+        if self.look_at_space() < bytes_max.min(failed_at.saturating_add(bytes_max / 16)) {
+            return Err(TreeError::NoSpace(io::ErrorKind::StorageFull.into()));
+        }
+        self.flush_failed_at = None;
+        Ok(())
     }
 
     /// Makes a flushed memtable, its metadata and its range deletions durable in one edit.
@@ -276,163 +313,25 @@ impl Tree {
             ..Edit::default()
         };
         let number = table.as_ref().map(|table| table.meta.number);
+        let bytes: u64 = table.as_ref().map_or(0, |table| table.meta.size);
         let added = table.into_iter().map(|table| (0, table)).collect();
         if let Err(error) = self.install(edit, added) {
             number.into_iter().for_each(|number| self.disk.discard_after(&error, number));
             return Err(error);
         }
         self.watermarks = watermarks;
-        self.sealed.pop_front();
+        self.counters.bytes_flushed += bytes;
+        if let Some(collection) = self.sealed.pop_front().and_then(|sealed| sealed.collection) {
+            self.schedule.collect(collection);
+        }
         self.view.memtables.pop();
-        self.begin_wanted_cleaning();
         Ok(true)
-    }
-
-    /// Goes on with the compaction that is due, for about `budget` bytes. Also deletes tables of
-    /// which the last view is gone.
-    ///
-    /// # Errors
-    /// [`TreeError`]. The tree stays as it is, and the compaction begins anew.
-    pub fn compact_step(&mut self, budget: u64) -> Result<Progress, TreeError> {
-        self.check_poison()?;
-        self.collect();
-        let Some(mut job) = self.compaction_job()? else {
-            return Ok(Progress { bytes_done: 0, is_more_due: self.is_compaction_due() });
-        };
-        let before = job.done;
-        let result = match job.step(&mut self.disk, budget) {
-            Ok(true) => self.complete_compaction(&job),
-            // Freeing space may go on for minutes beside clients.
-            Ok(false) if self.is_reclaiming() => job.sync_early().map(|()| false),
-            result => result,
-        };
-        let bytes_done = job.done - before;
-        if !matches!(result, Ok(false)) {
-            self.end_of_compaction();
-        }
-        match result {
-            Ok(true) => {
-                self.counters.compaction_count += 1;
-                drop(job);
-                self.collect();
-            }
-            Ok(false) => {
-                self.compaction = Some(job);
-                self.share_cache();
-            }
-            Err(error) => {
-                job.abort(&self.disk, &error);
-                return Err(self.failed(error));
-            }
-        }
-        Ok(Progress { bytes_done, is_more_due: self.is_compaction_due() })
-    }
-
-    /// Returns true if [`Tree::compact_step`] has anything to do.
-    pub fn is_compaction_due(&self) -> bool {
-        self.compaction.is_some()
-            || self.is_full_compaction_wanted
-            || self.cleaning.is_some()
-            || self.plan().is_some()
-            || self.purgeable_ids().next().is_some()
-    }
-
-    /// Deleted local ids of which no table holds keys.
-    pub(super) fn purgeable_ids(&self) -> impl Iterator<Item = u32> {
-        let version = &self.view.version;
-        let is_held = |(id, from): (&u32, &u64)| version.may_hold(*id, *from);
-        self.clean_from.iter().filter(move |id| !is_held(*id)).map(|(id, _)| *id)
-    }
-
-    /// Makes the following compaction steps bring everything to the last level, which takes as much
-    /// space again while it goes on. After an error it must be requested again.
-    pub fn request_full_compaction(&mut self) {
-        self.is_full_compaction_wanted = true;
-    }
-
-    /// The compaction under way, or the next one. Plans that need no merge are carried out here.
-    fn compaction_job(&mut self) -> Result<Option<CompactionJob>, TreeError> {
-        if let Some(job) = self.compaction.take() {
-            return Ok(Some(job));
-        }
-        let full = match std::mem::take(&mut self.is_full_compaction_wanted) {
-            true => compaction::full(&self.view.version),
-            false => None,
-        };
-        let plan = full.or_else(|| self.plan()).or_else(|| {
-            self.cleaning.as_mut()?.next(
-                &self.view.version,
-                &self.disk.options,
-                self.disk.next_number,
-            )
-        });
-        let Some(plan) = plan else {
-            self.cleaning = None;
-            self.begin_wanted_cleaning();
-            self.purge_ids()?;
-            return Ok(None);
-        };
-        if plan.kind == PlanKind::Merge {
-            let (deleted, watermarks) = (self.ids_deleted.clone(), self.watermarks.clone());
-            return CompactionJob::new(plan, &self.view.version, deleted, watermarks).map(Some);
-        }
-        let added = match plan.kind {
-            PlanKind::Move => {
-                let tables = plan.inputs.iter().map(|(_, table)| table.clone());
-                tables.map(|table| (plan.output_level, table)).collect()
-            }
-            PlanKind::Drop | PlanKind::Merge => Vec::new(),
-        };
-        let edit = Edit { removed: numbers(&plan), ..Edit::default() };
-        self.install(edit, added).map_err(|error| self.failed(error))?;
-        Ok(None)
-    }
-
-    fn plan(&self) -> Option<Plan> {
-        compaction::pick(
-            &self.view.version,
-            &self.disk.options,
-            &self.ids_deleted,
-            &self.clean_from,
-        )
-    }
-
-    /// Asks for a cleaning with the watermarks of the memtable that was just sealed: while no other
-    /// compaction is due, every table is written anew, one after the other.
-    pub(crate) fn clean_after_flush(&mut self) {
-        self.is_cleaning_wanted = true;
-    }
-
-    fn begin_wanted_cleaning(&mut self) {
-        let is_free: bool = self.sealed.is_empty() && self.cleaning.is_none();
-        if is_free && std::mem::take(&mut self.is_cleaning_wanted) {
-            self.cleaning = Some(compaction::Cleaning::new(self.disk.next_number));
-        }
-    }
-
-    /// Returns true if a cleaning was asked for and has not begun.
-    pub(crate) fn is_cleaning_wanted(&self) -> bool {
-        self.is_cleaning_wanted
-    }
-
-    /// Returns true while compactions free space, by a cleaning or because local ids were deleted.
-    pub(crate) fn is_reclaiming(&self) -> bool {
-        self.is_cleaning_wanted || self.cleaning.is_some() || !self.clean_from.is_empty()
     }
 
     /// Bytes of all tables and memtables.
     pub(crate) fn bytes(&self) -> u64 {
-        let tables = self.view.version.tables().map(|(_, table)| table.meta.size);
-        tables.chain(self.view.memtables.iter().map(|it| it.read().content_bytes())).sum()
-    }
-
-    /// Exchanges the tables of a compaction in one edit.
-    fn complete_compaction(&mut self, job: &CompactionJob) -> Result<bool, TreeError> {
-        kv_types::mark!(Compacted);
-        let level = job.plan.output_level;
-        let added = job.outputs.iter().map(|table| (level, table.clone())).collect();
-        self.install(Edit { removed: numbers(&job.plan), ..Edit::default() }, added)?;
-        Ok(true)
+        let memtables = self.view.memtables.iter().map(|memtable| memtable.read().content_bytes());
+        self.view.version.bytes() + memtables.sum::<u64>()
     }
 
     /// The work that the tree has to catch up on, for slowing down writes.
@@ -448,13 +347,16 @@ impl Tree {
     /// Those of [`Tree::flush_step`] and [`Tree::compact_step`].
     pub fn pay(&mut self, bytes_put: u64) -> Result<Progress, TreeError> {
         let Debt { flush, compaction, .. } = self.debt();
-        let mut done = Progress::default();
-        let mut due = flush.for_bytes(bytes_put);
-        if due > 0 {
-            let step = self.flush_step(due)?;
-            done = step;
-        }
-        due = compaction.for_bytes(bytes_put);
+        let flushed = match flush.for_bytes(bytes_put) {
+            0 => Ok(Progress::default()),
+            due => self.flush_step(due),
+        };
+        // A compaction may make room for the flush.
+        let (mut done, no_space) = match flushed {
+            Err(error @ TreeError::NoSpace(_)) => (Progress::default(), Some(error)),
+            flushed => (flushed?, None),
+        };
+        let mut due = compaction.for_bytes(bytes_put);
         while due > 0 {
             let step = self.compact_step(due)?;
             done.bytes_done += step.bytes_done;
@@ -462,7 +364,7 @@ impl Tree {
             // A step may end early, at the end of a table.
             due = if step.is_more_due { due.saturating_sub(step.bytes_done.max(1)) } else { 0 };
         }
-        Ok(done)
+        no_space.map_or(Ok(done), Err)
     }
 
     /// Gives the tables of the last flush and compaction a second name in a new folder, which then
@@ -488,7 +390,7 @@ impl Tree {
         TreeStats::of(self)
     }
 
-    fn check_poison(&self) -> Result<(), TreeError> {
+    pub(super) fn check_poison(&self) -> Result<(), TreeError> {
         if self.is_poisoned { Err(TreeError::Poisoned) } else { Ok(()) }
     }
 
@@ -497,8 +399,4 @@ impl Tree {
         self.is_poisoned |= matches!(error, TreeError::Write(_));
         error
     }
-}
-
-fn numbers(plan: &Plan) -> Vec<u64> {
-    plan.inputs.iter().map(|(_, table)| table.meta.number).collect()
 }

@@ -6,12 +6,11 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use super::key::{LOCAL_ID_BYTES, local_id_of};
-use super::options::TreeOptions;
+use super::bloom;
+use super::key::{LOCAL_ID_BYTES, local_id_of, prefix_of};
 use super::table::{Run, Table};
 
-/// Count of levels, level 0 included. The last one fills first, and levels above it come into use
-/// as it grows.
+/// Count of levels, level 0 included. The last one fills first. Part of the format.
 pub(super) const LEVEL_COUNT: usize = 7;
 /// The last level.
 pub(super) const LEVEL_MAX: usize = LEVEL_COUNT - 1;
@@ -19,7 +18,8 @@ pub(super) const LEVEL_MAX: usize = LEVEL_COUNT - 1;
 /// The tables of a tree at one time.
 ///
 /// - Level 0 has one table per run, the newest first. A newer one has a higher number.
-/// - A key's versions in a level are all newer than those in the levels below.
+/// - For any timestamp that can be read, the first run with a version of a key at or below it has the newest such
+///   version. Only an unfinished merge leaves a version in more than one run.
 /// - Tables of a level from 1 on do not overlap, not even in a key's versions, and are sorted.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Version {
@@ -58,6 +58,11 @@ impl Version {
         self.level0.iter().chain(self.levels.iter().filter(|run| !run.is_empty()))
     }
 
+    /// All runs with their levels, the newest first.
+    pub(super) fn leveled_runs(&self) -> impl Iterator<Item = (usize, &Run)> {
+        self.level0.iter().map(|run| (0, run)).chain((1..).zip(&self.levels))
+    }
+
     /// The run of a level from 1 on.
     pub(super) fn run(&self, level: usize) -> &Run {
         &self.levels[level - 1]
@@ -65,13 +70,12 @@ impl Version {
 
     /// All tables with their levels.
     pub(super) fn tables(&self) -> impl Iterator<Item = (usize, &Arc<Table>)> {
-        let level0 = self.level0.iter().flat_map(|run| run.iter()).map(|table| (0, table));
-        level0.chain(
-            self.levels
-                .iter()
-                .enumerate()
-                .flat_map(|(above, run)| run.iter().map(move |table| (above + 1, table))),
-        )
+        self.leveled_runs().flat_map(|(level, run)| run.iter().map(move |table| (level, table)))
+    }
+
+    /// Size of all tables.
+    pub(super) fn bytes(&self) -> u64 {
+        self.level_bytes.iter().sum()
     }
 
     /// Size of a level.
@@ -79,36 +83,17 @@ impl Version {
         self.level_bytes[level]
     }
 
-    /// The size that each level should not exceed. Zero for a level that should not be in use.
-    ///
-    /// The last level may be as large as it likes, and each above is smaller by the multiplier, as
-    /// long as that is worth a level.
-    pub(super) fn targets(&self, options: &TreeOptions) -> [u64; LEVEL_COUNT] {
-        let mut targets = [0; LEVEL_COUNT];
-        targets[LEVEL_MAX] = u64::MAX;
-        let mut target = self.level_bytes(LEVEL_MAX);
-        for level in (1..LEVEL_MAX).rev() {
-            target /= options.level_multiplier;
-            if target < options.base_level_bytes {
-                break;
-            }
-            targets[level] = target;
-        }
-        targets
+    /// A number above those of all tables of level 0, and not above that of a flush under way.
+    pub(super) fn level0_end(&self) -> u64 {
+        self.level0.first().map_or(0, |run| run[0].meta.number + 1)
     }
 
-    /// The level that level 0 is compacted into: the first that is in use.
-    pub(super) fn base_level(&self, options: &TreeOptions) -> usize {
-        let targets = self.targets(options);
-        (1..LEVEL_MAX)
-            .find(|level| targets[*level] > 0 || !self.run(*level).is_empty())
-            .unwrap_or(LEVEL_MAX)
-    }
-
-    /// The tables of a level from 1 on that may hold versions of keys from `first` to `last`.
-    pub(super) fn overlapping(&self, level: usize, first: &[u8], last: &[u8]) -> Vec<Arc<Table>> {
-        let run = self.run(level).iter();
-        run.filter(|table| table.meta.overlaps(first, last)).cloned().collect()
+    /// The version with only the levels above `level`.
+    pub(super) fn above(&self, level: usize) -> Self {
+        let mut above: Self = self.clone();
+        above.levels[level - 1..].fill(Run::default());
+        above.level_bytes[level..].fill(0);
+        above
     }
 
     /// Returns true if any table may hold keys of a deleted local id. Tables with the number
@@ -130,4 +115,14 @@ pub(super) fn is_within(table: &Table, local_ids: &BTreeSet<u32>) -> bool {
     assert!(table.meta.smallest.len() > LOCAL_ID_BYTES);
     let first = local_id_of(&table.meta.smallest);
     first == local_id_of(&table.meta.largest) && local_ids.contains(&first)
+}
+
+/// Returns true if one of the runs may hold a version of a key.
+pub(super) fn may_hold_key(runs: &[Run], prefix: &[u8]) -> bool {
+    let hash: u64 = bloom::hash(prefix);
+    runs.iter().any(|run| {
+        let at: usize = run.partition_point(|table| prefix_of(&table.meta.largest) < prefix);
+        run.get(at)
+            .is_some_and(|table| table.meta.overlaps(prefix, prefix) && table.may_contain(hash))
+    })
 }

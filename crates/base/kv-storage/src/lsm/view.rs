@@ -13,13 +13,15 @@ use kv_types::id::Timestamp;
 use kv_types::machine::StoredKey;
 
 use super::bloom;
-use super::cache::BlockCache;
+use super::cache::CacheAccess;
 use super::error::TreeError;
 use super::key::{VERSION_BYTES, is_tombstone, local_id_of, prefix_of, seek_key, version_of};
 use super::memtable::{Memtable, MemtableGuard};
 use super::merge::{Merge, Source};
+use super::prefetch::Access;
 use super::retention::{Retention, Watermarks};
 use super::table::{Reader, Run, RunCursor};
+use super::tombstones::{Skipped, TombstoneRanges};
 use super::version::Version;
 
 /// Approximate number of entries that one page of a scan examines. A scan over tombstones, or over
@@ -38,7 +40,8 @@ pub struct ReadView {
     pub(super) version: Arc<Version>,
     /// Local ids whose keys are deleted.
     pub(super) deleted: Arc<BTreeSet<u32>>,
-    pub(super) cache: Arc<BlockCache>,
+    pub(super) cache: CacheAccess,
+    pub(super) tombstones: Arc<TombstoneRanges>,
 }
 
 /// Range and timestamp of a scan.
@@ -84,6 +87,16 @@ pub struct Page {
 }
 
 impl ReadView {
+    /// The view of the tables alone.
+    pub(super) fn tables(&self) -> Self {
+        Self { memtables: Vec::new(), ..self.clone() }
+    }
+
+    /// The view of the tables above a level.
+    pub(super) fn tables_above(&self, level: usize) -> Self {
+        Self { version: Arc::new(self.version.above(level)), ..self.tables() }
+    }
+
     /// The newest version at or below `at` of the key whose stored form without version is
     /// `prefix`: its version and its stored value, which may be a tombstone.
     ///
@@ -116,7 +129,11 @@ impl ReadView {
             if !may_be_here {
                 continue;
             }
-            if let Some((version, value)) = table.get(&target, prefix.len(), &self.cache)? {
+            let found = table.get(&target, prefix.len(), &self.cache);
+            let access = || Access::Get { prefix: prefix.into() };
+            if let Some((version, value)) =
+                found.map_err(|error| self.with_prefetch(error, at, access))?
+            {
                 return Ok(Some((Timestamp(version), value)));
             }
         }
@@ -224,7 +241,16 @@ impl ReadView {
                 value: merge.value_bytes(),
             });
             ControlFlow::Continue(())
-        })?;
+        });
+        let Scan { from, to, at } = scan;
+        let access = || Access::Scan {
+            from: from.into(),
+            to: to.map(Vec::from),
+            rows_max,
+            bytes_max,
+            entries_max,
+        };
+        let next: Option<Vec<u8>> = next.map_err(|error| self.with_prefetch(error, at, access))?;
         page.next = page.next.or(next);
         Ok(page)
     }
@@ -235,7 +261,20 @@ impl ReadView {
         &self,
         scan: Scan<'_>,
         entries_max: usize,
+        visit: impl FnMut(&Merge<'_>) -> ControlFlow<()>,
+    ) -> Result<Option<Vec<u8>>, TreeError> {
+        let mut skipped = Skipped::default();
+        let next = self.walk_skipping(scan, entries_max, visit, &mut skipped)?;
+        self.tombstones.record(skipped);
+        Ok(next)
+    }
+
+    fn walk_skipping(
+        &self,
+        scan: Scan<'_>,
+        entries_max: usize,
         mut visit: impl FnMut(&Merge<'_>) -> ControlFlow<()>,
+        skipped: &mut Skipped,
     ) -> Result<Option<Vec<u8>>, TreeError> {
         let guards: Vec<_> = self.memtables.iter().map(|memtable| memtable.read()).collect();
         let stem: Option<&[u8]> = scan.to.and_then(|to| StoredKey::shared_stem(scan.from, to));
@@ -265,8 +304,9 @@ impl ReadView {
             passed_count += 1;
             if !is_decided && version_of(key) <= scan.at.0 {
                 (is_decided, passed_count) = (true, 0);
-                let exists = !is_tombstone(value) && !self.deleted.contains(&local_id_of(key));
-                if exists && visit(&merge).is_break() {
+                if is_tombstone(value) {
+                    skipped.add(key);
+                } else if !self.deleted.contains(&local_id_of(key)) && visit(&merge).is_break() {
                     return Ok(None);
                 }
             }

@@ -38,7 +38,7 @@ use std::any::Any;
 use std::fmt;
 use std::io;
 
-pub use os::OsVfs;
+pub use os::{OsVfs, ReadObserver};
 pub(crate) use pooled::PooledVfs;
 pub use sim::{
     Delay, DiskFaults, Rot, SECTOR_BYTES, SimDisk, SimDiskCounters, SimError, SpaceRule,

@@ -30,6 +30,8 @@ impl FormatLevel {
     pub const LENIENT_HASH_TABLES: Self = Self(5);
     /// The level of [`KeyspaceChange::Replace`](crate::keyspace::KeyspaceChange::Replace).
     pub const KEYSPACE_REPLACEMENT: Self = Self(5);
+    /// The level from which a string that is replaced counts as freed, like one that is deleted.
+    pub const COUNTS_REPLACED_STRINGS: Self = Self(5);
 }
 
 impl fmt::Display for FormatLevel {

@@ -476,6 +476,10 @@ impl Machine {
                 (WriteBatch::default(), Outcome::None)
             }
             Command::Level(level) => {
+                let counting = FormatLevel::COUNTS_REPLACED_STRINGS;
+                if self.level < counting && level >= counting {
+                    self.free_uncounted();
+                }
                 self.level = self.level.max(level);
                 // A shard without keys then needs no sweep.
                 Writer::new(view, (&mut self.ledger, self.level), self.newest, Source::Sweep)

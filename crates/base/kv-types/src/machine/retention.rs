@@ -22,6 +22,8 @@ use crate::zones::Zones;
 
 /// The least space of old versions for which an idle shard keeps its time going.
 const FREED_BYTES_MIN: u64 = 16 * 1024;
+/// More than any store holds, and far from an overflow even for all keyspaces and shards together.
+const UNCOUNTED_BYTES: u64 = 1 << 44;
 /// For how long etcd history may be overdue before sweeps hurry. Under load some of it comes due all the time.
 const ETCD_SLACK_MS: u64 = 1_000;
 
@@ -177,10 +179,23 @@ impl Machine {
             .collect()
     }
 
-    /// The sum of all bytes that were removed or replaced and that no read can see any more, about. A
-    /// string that a put replaces does not count. A store compacts when this has grown by much.
+    /// The sum of all bytes that were removed or replaced and that no read can see any more, about. A store looks
+    /// for garbage when this has grown by much.
     pub fn reclaimable_bytes(&self) -> u64 {
         self.local.as_ref().map_or(self.ledger.reclaimable, |local| local.freed_bytes)
+    }
+
+    /// Assumes that any amount was replaced while that was not counted. The watermarks then move past it, even on an
+    /// idle shard, and the store looks for it.
+    pub(super) fn free_uncounted(&mut self) {
+        if self.newest == Timestamp(0) {
+            return;
+        }
+        let named = self.ledger.catalog.keyspaces.iter().map(|keyspace| keyspace.id);
+        let used = named.filter(|id| self.ledger.usage.contains_key(id));
+        for id in Vec::from_iter(used.chain([KeyspaceId::DEFAULT])) {
+            self.ledger.free(id, UNCOUNTED_BYTES, self.newest);
+        }
     }
 
     /// Counts the freed bytes that the watermarks have passed.

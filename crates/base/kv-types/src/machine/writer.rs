@@ -246,7 +246,10 @@ impl<'a, V: ReadView> Writer<'a, V> {
             self.ledger.garbage.end += 1;
             self.ledger.debt += bytes / 512;
         }
-        if let Some(before) = before.filter(|before| before.is_record || head.is_none()) {
+        let counts_all: bool = self.level >= FormatLevel::COUNTS_REPLACED_STRINGS;
+        if let Some(before) =
+            before.filter(|before| counts_all || before.is_record || head.is_none())
+        {
             freed += before.bytes + key.bytes.len() as u64 + ROW_BYTES;
         }
         if freed > 0 && self.level.has_ledger() {

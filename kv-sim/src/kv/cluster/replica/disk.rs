@@ -3,17 +3,18 @@
 //! An append is carried out only when its simulated time is over, so an earlier crash loses it. The
 //! same holds for a step that brings the applied state to the disk, and for the chunk of a snapshot.
 //! Applying and reading happen in memory, or take a few reads of the disk, and cost no simulated
-//! time, unless they have to wait for a snapshot of their shard.
+//! time, unless they have to wait for a snapshot of their shard. On some servers, a client's read that misses the cache
+//! waits for its prefetches, as on a slow disk in production.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 use kv_core::node::Arrival;
 use kv_core::raft::Role;
 use kv_storage::engine::REST_AFTER;
 use kv_storage::log::IDLE_BATCH_AFTER;
+use kv_storage::scheduler::Results;
 use kv_storage::scrub::Scrubbed;
-use kv_types::id::{LogId, RequestId, SessionId, ShardId};
+use kv_types::id::{RequestId, SessionId, ShardId};
 use kv_types::machine::{CHECKPOINT_ENTRIES, Command, configuration_in};
 use kv_types::op::{Key, Value, WriteOp};
 use kv_types::storage::{Append, Entry, StorageDamage, StorageReply, StorageRequest};
@@ -23,7 +24,7 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 use super::Replica;
 use crate::engine::{Io, IoToken, Kind, Outbox};
 use crate::kv::cluster::release::Release;
-use crate::kv::cluster::work::{LogWork, shard_of, takes_no_time};
+use crate::kv::cluster::work::{AnyClient, shard_of, takes_no_time};
 use crate::kv::note::{Applied, Note};
 
 /// Reads a part of the stored data, only to find damage.
@@ -39,6 +40,8 @@ const SPACE_INTERVAL: Duration = Duration::from_millis(200);
 /// The time for which newer users and roles wait for a busy disk: longer than a heartbeat, so that reports fall into
 /// it.
 const ACCESS_DELAY: Duration = Duration::from_millis(400);
+/// The times that prefetches take, in turn. The long one lets other requests overtake.
+const PREFETCH_MICROS: [u64; 8] = [100, 150, 100, 300, 100, 150, 100, 4_000];
 
 impl Replica {
     /// Carries out the current work of the disk, as far as the disk lets it, because the process is
@@ -53,9 +56,9 @@ impl Replica {
             }
         };
         attempt("an append", &mut || {
-            self.log.append(&work.appends).map_or_else(|error| error.is_retryable(), |_| true)
+            self.log.append(&work.log.appends).map_or_else(|error| error.is_retryable(), |_| true)
         });
-        attempt("a release", &mut || self.log.release(&work.releases).is_ok());
+        attempt("a release", &mut || self.log.release(&work.log.releases).is_ok());
         for request in &work.engine {
             let _ = self.engine.execute(request);
         }
@@ -71,7 +74,7 @@ impl Replica {
         match request {
             StorageRequest::Append(append) => {
                 self.record_append(&append, out);
-                self.queued.log.push_back(LogWork::Append(append));
+                self.queued.log.append(append);
                 self.idle_at = Some(now + IDLE_BATCH_AFTER);
                 self.rest_at = Some(now + REST_AFTER);
             }
@@ -80,7 +83,7 @@ impl Replica {
                 out.record(Kind::StorageRequest, &floor.index.0.to_le_bytes(), || {
                     format!("release {shard} to {floor}")
                 });
-                self.queued.log.push_back(LogWork::Release(shard, floor));
+                self.queued.log.release(shard, floor);
             }
             request if takes_no_time(&request) && !self.must_wait(&request) => {
                 self.execute(now, request, out);
@@ -99,33 +102,62 @@ impl Replica {
 
     /// Carries out a request of the engine.
     fn execute(&mut self, now: Instant, request: StorageRequest, out: &mut Outbox<Note>) {
-        let reply = match request {
-            StorageRequest::Apply { shard, entries } => self.apply(shard, &entries, out),
+        let mut results = Results::default();
+        match request {
+            StorageRequest::Apply { shard, entries } => {
+                results.replies.extend(self.apply(shard, &entries, out))
+            }
             StorageRequest::Read(read) => {
                 let (first, _) = read.query.bounds();
                 out.record(Kind::StorageRequest, &first.bytes, || format!("{read:?}"));
-                let reply = self.engine.read(&read);
-                self.scratch.clear();
-                if let StorageReply::Read { result, .. } = &reply {
-                    kv_types::codec::encode_into(&result.as_ref().ok(), &mut self.scratch);
+                if self.requests.contains_key(&read.handle) {
+                    self.reads.read(now, &mut self.engine, (read, AnyClient), &mut results);
+                } else {
+                    results.replies.push(self.engine.read(&read));
                 }
-                out.record(Kind::StorageResult, &self.scratch, || format!("{reply:?}"));
-                Some(reply)
             }
             request => {
                 let shard = shard_of(&request).map_or(0, |shard| shard.0).to_le_bytes();
                 out.record(Kind::StorageRequest, &shard, || format!("{request:?}"));
-                let reply = self.engine.execute(&request);
+                self.reads.execute(&mut self.engine, &request, &mut results);
                 if let StorageRequest::RemoveShard { shard } = request {
                     self.false_hashes.remove(&shard);
                     out.note(Note::Forgotten(shard));
                 }
-                record_snapshot(reply.as_ref(), out);
-                self.queued.step |= self.engine.is_work_due();
-                reply
             }
-        };
-        reply.into_iter().for_each(|reply| self.stored(now, [reply]));
+        }
+        self.on_results(now, results, out);
+    }
+
+    /// Tells the node of the engine's replies, and begins the work that they leave.
+    fn on_results(&mut self, now: Instant, results: Results<()>, out: &mut Outbox<Note>) {
+        for prefetch in self.reads.take_prefetches() {
+            self.prefetch_count += 1;
+            let micros: u64 = PREFETCH_MICROS[self.prefetch_count % PREFETCH_MICROS.len()];
+            self.prefetches
+                .insert((now + Duration::from_micros(micros), self.prefetch_count), prefetch);
+        }
+        self.queued.step |= self.engine.is_work_due();
+        for reply in results.replies {
+            if let StorageReply::Read { result, .. } = &reply {
+                self.scratch.clear();
+                kv_types::codec::encode_into(&result.as_ref().ok(), &mut self.scratch);
+                out.record(Kind::StorageResult, &self.scratch, || format!("{reply:?}"));
+            }
+            record_snapshot(&reply, out);
+            self.stored(now, [reply]);
+        }
+    }
+
+    /// Runs the prefetches whose time is over.
+    pub(super) fn check_prefetches(&mut self, now: Instant, out: &mut Outbox<Note>) {
+        while let Some(due) = self.prefetches.first_entry().filter(|first| first.key().0 <= now) {
+            let (id, prefetch) = due.remove();
+            prefetch.run();
+            let mut results = Results::default();
+            self.reads.on_prefetched(now, &mut self.engine, id, &mut results);
+            self.on_results(now, results, out);
+        }
     }
 
     fn apply(
@@ -146,7 +178,6 @@ impl Replica {
             out.note(Note::Misapplied(shard));
         }
         let mut reply = self.engine.apply(shard, other.as_deref().unwrap_or(entries));
-        self.queued.step |= self.engine.is_work_due();
         let StorageReply::Applied { outcomes, states, .. } = &mut reply else { return Some(reply) };
         self.probe.on_applied(shard, entries, outcomes);
         if self.false_hashes.contains(&shard) {
@@ -242,14 +273,18 @@ impl Replica {
         if work.idle_batch {
             self.log.write_idle_batch().expect("the disk takes an empty batch");
         }
-        let mut releases = work.releases;
-        match self.log.append(&work.appends) {
-            Ok(replies) => self.appended(now, replies, out),
+        let releases = match self.log.append(&work.log.appends) {
+            Ok(replies) => {
+                self.appended(now, replies, out);
+                work.log.releases
+            }
             Err(error) if error.is_retryable() => {
-                self.wait_for_room(now, work.appends, &mut releases, out);
+                out.record(Kind::StorageResult, &[], || "no room for appends".into());
+                self.retry_at = Some(now + SPACE_INTERVAL);
+                self.queued.log.put_back(work.log)
             }
             Err(error) => panic!("the disk takes appends: {error}"),
-        }
+        };
         let damage = self.log.release(&releases).expect("the disk takes releases");
         damage.into_iter().for_each(|damage| self.stored(now, [damage]));
         work.engine.into_iter().for_each(|request| self.execute(now, request, out));
@@ -269,29 +304,6 @@ impl Replica {
         self.stored(now, replies);
     }
 
-    /// Puts back appends for which there was no room, before later ones, and with them the releases
-    /// of their shards. Other releases make room.
-    fn wait_for_room(
-        &mut self,
-        now: Instant,
-        appends: Vec<Append>,
-        releases: &mut BTreeMap<ShardId, LogId>,
-        out: &mut Outbox<Note>,
-    ) {
-        out.record(Kind::StorageResult, &[], || "no room for appends".into());
-        let shards: BTreeSet<_> =
-            appends.iter().flat_map(|append| &append.writes).map(|write| write.shard).collect();
-        let mut log: VecDeque<_> = appends.into_iter().map(LogWork::Append).collect();
-        releases.retain(|shard, floor| {
-            let must_wait = shards.contains(shard);
-            log.extend(must_wait.then_some(LogWork::Release(*shard, *floor)));
-            !must_wait
-        });
-        log.append(&mut self.queued.log);
-        self.queued.log = log;
-        self.retry_at = Some(now + SPACE_INTERVAL);
-    }
-
     fn step_engine(&mut self, now: Instant, out: &mut Outbox<Note>) {
         let replies = self.engine.work().expect("the disk takes tables");
         for reply in replies {
@@ -300,7 +312,7 @@ impl Replica {
                     applied.values().flat_map(|applied| applied.index.0.to_le_bytes()).collect();
                 out.record(Kind::StorageResult, &indexes, || format!("flushed: {applied:?}"));
             }
-            record_snapshot(Some(&reply), out);
+            record_snapshot(&reply, out);
             self.stored(now, [reply]);
         }
         if self.engine.is_full() {
@@ -323,6 +335,8 @@ impl Replica {
 
     pub(super) fn look_at_space(&mut self, now: Instant) {
         let changed = self.log.look_at_space().expect("the disk knows its free space");
+        self.engine.look_at_space();
+        self.queued.step |= self.engine.is_work_due();
         if !changed.is_empty() {
             self.stored(now, changed);
             // A full disk is looked at until it has room.
@@ -372,16 +386,16 @@ impl Replica {
 }
 
 /// Records an answer about snapshots.
-fn record_snapshot(reply: Option<&StorageReply>, out: &mut Outbox<Note>) {
+fn record_snapshot(reply: &StorageReply, out: &mut Outbox<Note>) {
     let number = match reply {
-        Some(StorageReply::SnapshotOpened { id } | StorageReply::SnapshotInstalled { id, .. }) => {
+        StorageReply::SnapshotOpened { id } | StorageReply::SnapshotInstalled { id, .. } => {
             id.last.index.0
         }
-        Some(StorageReply::SnapshotRead { chunk, .. }) => {
+        StorageReply::SnapshotRead { chunk, .. } => {
             chunk.as_ref().map_or(0, |chunk| chunk.checksum)
         }
-        Some(StorageReply::ChunkStaged { sequence, .. }) => *sequence,
-        Some(StorageReply::ShardRemoved { shard }) => shard.0.into(),
+        StorageReply::ChunkStaged { sequence, .. } => *sequence,
+        StorageReply::ShardRemoved { shard } => shard.0.into(),
         _ => return,
     };
     out.record(Kind::StorageResult, &number.to_le_bytes(), || format!("{reply:?}"));

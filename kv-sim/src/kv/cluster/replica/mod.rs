@@ -16,6 +16,8 @@ use kv_core::tables::SortedMap;
 use kv_storage::Opened;
 use kv_storage::engine::Engine;
 use kv_storage::identity::IdentityFile;
+use kv_storage::lsm::Prefetch;
+use kv_storage::scheduler::{ReadId, ReadQueue};
 use kv_storage::scrub;
 use kv_storage::vfs::SimDisk;
 use kv_storage::writer::LogWriter;
@@ -36,7 +38,7 @@ use crate::kv::cluster::disks::RESERVE_BYTES;
 use crate::kv::cluster::inbox::Inbox;
 use crate::kv::cluster::release::Release;
 use crate::kv::cluster::wall_clocks::WallClock;
-use crate::kv::cluster::work::{Work, Write};
+use crate::kv::cluster::work::{AnyClient, Work, Write};
 use crate::kv::note::Note;
 use disk::SCRUBBERS;
 
@@ -63,6 +65,10 @@ pub struct Replica {
     identity: IdentityFile,
     /// Work that waits for the disk.
     queued: Work,
+    pub(in crate::kv) reads: ReadQueue<AnyClient>,
+    /// The prefetches of those reads, by their end and their number.
+    prefetches: BTreeMap<(Instant, usize), (ReadId, Prefetch)>,
+    prefetch_count: usize,
     /// Work that the disk is doing.
     in_flight: Option<(IoToken, Write)>,
     last_token: u64,
@@ -160,6 +166,9 @@ impl Replica {
             engine: opened.engine,
             identity: opened.identity,
             queued: Work::default(),
+            reads: ReadQueue::default(),
+            prefetches: BTreeMap::new(),
+            prefetch_count: 0,
             in_flight: None,
             last_token,
             void_token: 0,
@@ -441,6 +450,7 @@ impl Machine for Replica {
                     .node
                     .take_runs(false)
                     .map(|runs| kv_storage::runs::write(&self.disk, &runs));
+                self.check_prefetches(now, out);
                 self.check_idle(now);
                 self.check_space(now);
                 self.check_scrub(now, out);
@@ -490,6 +500,7 @@ impl Machine for Replica {
             self.space_at,
             self.access_at,
             self.exit_by,
+            self.prefetches.first_key_value().map(|((at, _), _)| *at),
             self.inbox.as_ref().and_then(|inbox| inbox.due_at),
             log,
             tables,

@@ -250,7 +250,7 @@ fn deletion_at_the_watermark_equals_absence_and_above_it_does_not() {
 }
 
 #[test]
-fn running_cleaning_does_not_copy_what_became_unreadable_meanwhile() {
+fn running_collection_does_not_copy_what_became_unreadable_meanwhile() {
     let disk: SimDisk = SimDisk::new();
     let mut engine: Engine = open(&disk);
     let bytes = |engine: &Engine| engine.stats().unwrap().level_bytes.iter().sum::<u64>();
@@ -262,9 +262,9 @@ fn running_cleaning_does_not_copy_what_became_unreadable_meanwhile() {
     let last: u64 = engine.applied(SHARD).index.0;
     engine.flush().unwrap();
     compact_fully(&mut engine);
-    engine.tree.as_mut().unwrap().clean_after_flush();
     put_next(&mut engine, &key(0, b"k"));
     engine.flush().unwrap();
+    engine.tree.as_mut().unwrap().collect_garbage(Collection::of(Threshold::Always));
     assert!(engine.is_reclaiming() && bytes(&engine) > 200_000);
 
     let before: u64 = disk.counters().bytes_written;

@@ -16,6 +16,9 @@ const WRITE_BYTES: usize = 256 * 1024;
 /// Number of bytes written before a sync, so that no sync takes long.
 const SYNC_BYTES: u64 = 2 * 1024 * 1024;
 
+/// Number of blocks that are not compressed after one that did not shrink.
+const PLAIN_BLOCKS_AFTER_FAILURE: u32 = 15;
+
 /// Identity and options of a table to build.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct TableLayout<'a> {
@@ -38,6 +41,8 @@ pub(crate) struct TableBuilder {
     /// Hashes of all keys, without their versions, and of their stems.
     hashes: Vec<u64>,
     has_stems: bool,
+    /// The next blocks that are stored without an attempt to compress them.
+    plain_blocks_left: u32,
     /// Sections that wait to be written.
     buffer: Vec<u8>,
     /// The last block's section, until the key is known that separates it from the next.
@@ -63,6 +68,7 @@ impl TableBuilder {
             index: BlockBuilder::default(),
             hashes: Vec::new(),
             has_stems: false,
+            plain_blocks_left: 0,
             buffer: Vec::with_capacity(WRITE_BYTES + 2 * layout.options.block_bytes),
             unindexed: None,
             written: 0,
@@ -151,7 +157,13 @@ impl TableBuilder {
     fn end_block(&mut self) -> Result<(), TreeError> {
         let before = self.offset();
         let mut block = std::mem::take(&mut self.block);
-        self.push_section(block.finish(), self.options.compression);
+        let compresses: bool = self.options.compression && self.plain_blocks_left == 0;
+        let kind: u8 = self.push_section(block.finish(), compresses);
+        // Neighbors are mostly alike, so random bytes cost only a few attempts.
+        self.plain_blocks_left = match kind {
+            PLAIN if compresses => PLAIN_BLOCKS_AFTER_FAILURE,
+            _ => self.plain_blocks_left.saturating_sub(1),
+        };
         block.clear();
         self.block = block;
         self.unindexed = Some((self.offset() - before) as u32);
@@ -178,12 +190,13 @@ impl TableBuilder {
         Ok(())
     }
 
-    fn push_section(&mut self, content: &[u8], compress: bool) {
+    /// Returns the way in which the content was stored.
+    fn push_section(&mut self, content: &[u8], compress: bool) -> u8 {
         let offset = self.offset();
         let start = self.buffer.len();
         let kind = match compress.then(|| lz4_flex::block::compress(content)) {
-            // Content that does not shrink stays uncompressed.
-            Some(compressed) if compressed.len() + 4 < content.len() => {
+            // A small gain is not worth the time that every read of the block would spend.
+            Some(compressed) if compressed.len() + 4 < content.len() - content.len() / 8 => {
                 self.buffer.extend_from_slice(&(content.len() as u32).to_le_bytes());
                 self.buffer.extend_from_slice(&compressed);
                 LZ4
@@ -197,6 +210,7 @@ impl TableBuilder {
         let crc = section_crc(self.options.owner, self.number, offset, &self.buffer[start..]);
         self.buffer.extend_from_slice(&crc.to_le_bytes());
         assert!(self.buffer.len() - start >= TRAILER_BYTES);
+        kind
     }
 }
 

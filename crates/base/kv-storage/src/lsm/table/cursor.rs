@@ -6,7 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::super::block::BlockCursor;
-use super::super::cache::BlockCache;
+use super::super::cache::CacheAccess;
 use super::super::error::TreeError;
 use super::Table;
 
@@ -20,9 +20,15 @@ pub(crate) type Run = Arc<Vec<Arc<Table>>>;
 #[derive(Debug)]
 pub(crate) enum Reader<'a> {
     /// The cache, which also takes blocks that it did not have.
-    Cached(&'a BlockCache),
+    Cached(&'a CacheAccess),
     /// The disk, many blocks at once and past the cache: a compaction needs each only once.
     Streaming(VecDeque<Bytes>),
+}
+
+impl Reader<'_> {
+    pub(crate) fn streaming() -> Self {
+        Self::Streaming(VecDeque::new())
+    }
 }
 
 /// A walk over the entries of a run.

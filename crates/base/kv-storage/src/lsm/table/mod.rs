@@ -39,6 +39,7 @@ mod verify;
 
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
 use kv_types::machine::UnknownFormat;
@@ -49,9 +50,9 @@ pub(super) use cursor::{Reader, Run, RunCursor};
 use index::Index;
 pub(super) use verify::{Suspect, verify};
 
-use super::block::{self, Lookup};
+use super::block::{self, BlockCursor, Lookup};
 use super::bloom::Bloom;
-use super::cache::{BlockCache, Slots};
+use super::cache::{CacheAccess, Slots};
 use super::error::{Corruption, Malformed, TreeError, UnknownVersion};
 use super::key::{KEY_BYTES_MAX, VALUE_BYTES_MAX, prefix_of};
 use super::options::TreeOptions;
@@ -123,6 +124,8 @@ pub(super) struct Table {
     index: Index,
     bloom: Bloom,
     slots: Arc<Slots>,
+    /// The last estimate of the bytes that a rewrite would free.
+    garbage_bytes: AtomicU64,
 }
 
 impl Table {
@@ -155,7 +158,47 @@ impl Table {
         let index = Index::parse(&content, footer.filter_at, &meta)
             .map_err(|_| place.malformed(footer.index_at))?;
         let slots = Arc::new(Slots::new(index.block_count()));
-        Ok(Self { meta, path, owner, mutants: options.mutants, file, footer, index, bloom, slots })
+        let (mutants, garbage_bytes) = (options.mutants, AtomicU64::new(0));
+        Ok(Self { meta, path, owner, mutants, file, footer, index, bloom, slots, garbage_bytes })
+    }
+
+    /// The last estimate of the bytes that a rewrite would free; zero before the first one.
+    pub(super) fn garbage_bytes(&self) -> u64 {
+        self.garbage_bytes.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn set_garbage_bytes(&self, bytes: u64) {
+        self.garbage_bytes.store(bytes, Ordering::Relaxed);
+    }
+
+    /// Size of all data blocks.
+    pub(super) fn data_bytes(&self) -> u64 {
+        self.footer.filter_at
+    }
+
+    /// Start and end of the data block at an offset.
+    pub(super) fn block_around(&self, offset: u64) -> (u64, u64) {
+        self.index.section(self.index.block_at(offset))
+    }
+
+    /// The key and the value of the entry that would be at an offset if its block were not compressed in any way.
+    pub(super) fn entry_near(&self, offset: u64) -> Result<(Vec<u8>, Bytes), TreeError> {
+        let number: usize = self.index.block_at(offset);
+        let (start, end) = self.index.section(number);
+        let malformed = |_| self.malformed(number);
+        let mut cursor = BlockCursor::new(self.block(number)?).map_err(malformed)?;
+        let mut entries: Vec<(Vec<u8>, Bytes)> = Vec::new();
+        while cursor.advance().map_err(malformed)? {
+            entries.push((cursor.key().to_vec(), cursor.value_bytes()));
+        }
+        let size = |(key, value): &(Vec<u8>, Bytes)| (key.len() + value.len()) as u64;
+        let wanted: u64 = entries.iter().map(size).sum::<u64>() * (offset - start) / (end - start);
+        let mut passed: u64 = 0;
+        let found = entries.into_iter().find(|entry| {
+            passed += size(entry);
+            passed > wanted
+        });
+        found.ok_or_else(|| self.malformed(number))
     }
 
     /// Path of the file.
@@ -184,7 +227,7 @@ impl Table {
         &self,
         target: &[u8],
         prefix_bytes: usize,
-        cache: &BlockCache,
+        cache: &CacheAccess,
     ) -> Result<Option<(u64, Bytes)>, TreeError> {
         let Some(first) = self.index.block_for(target) else { return Ok(None) };
         for number in first..self.index.block_count() {
@@ -205,7 +248,7 @@ impl Table {
     pub(super) fn key_below(
         &self,
         target: &[u8],
-        cache: &BlockCache,
+        cache: &CacheAccess,
     ) -> Result<Option<Vec<u8>>, TreeError> {
         let count = self
             .index
@@ -261,12 +304,16 @@ impl Table {
         Ok(end)
     }
 
-    fn cached_block(&self, number: usize, cache: &BlockCache) -> Result<Bytes, TreeError> {
-        if let Some(block) = cache.lookup(&self.slots, number) {
+    fn cached_block(&self, number: usize, cache: &CacheAccess) -> Result<Bytes, TreeError> {
+        if let Some(block) = cache.blocks.lookup(&self.slots, number) {
             return Ok(block);
         }
+        let (start, end) = self.index.section(number);
+        if !cache.may_read(end - start) {
+            return Err(TreeError::NotCached(Vec::new()));
+        }
         let block = self.block(number)?;
-        cache.insert(&self.slots, number, block.clone());
+        cache.blocks.insert(&self.slots, number, block.clone());
         Ok(block)
     }
 

@@ -319,7 +319,7 @@ fn a_read_error_is_told_and_passes() {
     let mut tree = run(&faulty, &history, &mut Met::default());
     seal(&mut tree, history.index(), 0);
     settle(&mut tree).unwrap();
-    tree.view.cache.set_capacity(0);
+    tree.view.cache.blocks.set_capacity(0);
     let end = history.index();
     let key = history.rows(end, end)[0].0.clone();
     faulty.calls_left.store(1, Ordering::Relaxed);

@@ -29,11 +29,11 @@ impl World {
     fn new(seed: u64, mutants: Mutants) -> Self {
         let mut rng = Rng::fork(seed, "world");
         let disk = SimDisk::new();
-        // The smaller the last level may be, the more levels there are above it.
         let options = TreeOptions {
             compression: rng.below(2) == 0,
-            base_level_bytes: [100, 400, 2000][seed as usize % 3],
-            level_multiplier: 2 + rng.below(3),
+            level0_compact: 1 + seed as usize % 2,
+            // In every third run, the disk always counts as nearly full.
+            reserve_bytes: if seed % 3 == 2 { u64::MAX } else { 0 },
             table_bytes: 300 + rng.below(1500),
             ..mutated(mutants)
         };
@@ -67,8 +67,12 @@ impl World {
             96 => self.pin_or_unpin(),
             97 => self.replace_id(),
             98 => self.reopen(),
-            99 if self.rng.below(10) == 0 => self.tree.request_full_compaction(),
-            _ => {}
+            _ => match self.rng.below(20) {
+                0 => self.tree.request_full_compaction(),
+                1 => self.tree.collect_garbage(Collection::of(Threshold::Always)),
+                2..5 => self.tree.collect_garbage(Collection::of(Threshold::Any)),
+                _ => {}
+            },
         }
     }
 
@@ -208,6 +212,7 @@ fn agrees_with_a_history() {
         let end = world.history.index();
         world.watermarks.values_mut().for_each(|watermark| *watermark = end);
         world.pinned.clear();
+        world.tree.disk.options.reserve_bytes = 0;
         world.seal_as_it_is();
         settle(&mut world.tree).unwrap();
         world.tree.request_full_compaction();

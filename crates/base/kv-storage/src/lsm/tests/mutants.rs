@@ -3,7 +3,7 @@
 use super::crash::crash_check;
 use super::damage::compaction_check;
 use super::model::model_check;
-use super::parts::view_check;
+use super::parts::{pieces_check, view_check};
 use crate::mutants::{Mutant, finds};
 
 #[test]
@@ -34,4 +34,9 @@ fn damage_finds_checksum_ignored_in_compaction() {
 #[test]
 fn views_find_table_deleted_under_view() {
     finds(Mutant::TableDeletedUnderView, view_check);
+}
+
+#[test]
+fn reads_between_pieces_find_newer_table_removed_first() {
+    finds(Mutant::NewerTableRemovedFirst, pieces_check);
 }

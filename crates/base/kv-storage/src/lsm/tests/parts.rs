@@ -41,6 +41,34 @@ pub(super) fn view_check(mutants: Mutants) {
     assert!(pinned.is_disjoint(&table_names(&disk)));
 }
 
+/// Reads everything after each piece of long merges, some of which a crash interrupts.
+pub(super) fn pieces_check(mutants: Mutants) {
+    let disk = SimDisk::new();
+    let options = TreeOptions { table_bytes: 1_000, level0_compact: 1, ..mutated(mutants) };
+    let (mut tree, _) = open_with(Arc::new(disk.clone()), options).unwrap();
+    let (mut history, mut rng) = (History::default(), Rng::fork(5, "pieces"));
+    for _ in 0..14 {
+        for _ in 0..20 + rng.below(40) {
+            let op = Op::Write(history.draw_batch(&mut rng, &[1, 2, 3]));
+            apply(&mut tree, &op);
+            history.push(op);
+        }
+        let index: u64 = history.index();
+        seal(&mut tree, index, index);
+        tree.flush_step(u64::MAX).unwrap();
+        while tree.compact_step(u64::MAX).unwrap().is_more_due {
+            if tree.compaction.is_none() {
+                check(&tree.view(), &history, index, index, &mut rng);
+            }
+            if rng.below(30) == 0 {
+                (tree, _) = open_with(Arc::new(disk.clone()), options).unwrap();
+                tree.set_watermarks(Watermarks::everywhere(Timestamp(index)));
+                tree.collect_garbage(Collection::of(Threshold::Third));
+            }
+        }
+    }
+}
+
 #[test]
 fn a_deleted_local_id_is_gone_from_the_disk_in_the_end() {
     let disk = SimDisk::new();

@@ -1,98 +1,194 @@
-//! The room that compactions take, and the room that they give back.
+//! What compactions write, the room that they take, and the room that they give back.
 
 use super::*;
+use crate::mutants::{Mutant, finds};
 
 const KEYS: u32 = 2_000;
+const VALUE: [u8; 100] = [1; 100];
+const TOMBSTONE: [u8; 1] = [0];
 
-fn write(tree: &mut Tree, keys: impl Iterator<Item = u32>, version: u64, value: &[u8]) {
-    for key in keys {
-        tree.write(&[(stored_key(&prefix(1, &key.to_be_bytes()), version), value)]);
-    }
+/// Spreads consecutive numbers over all keys.
+fn scattered(number: u32) -> Vec<u8> {
+    prefix(1, &number.wrapping_mul(2_654_435_761).to_be_bytes())
 }
 
-/// A tree with over a hundred tables, all in the last level, as a cleaning leaves it.
-fn cleaned(disk: &SimDisk) -> Tree {
-    let (mut tree, _) = open(disk).unwrap();
-    write(&mut tree, 0..KEYS, 1, &[1; 100]);
+fn table_bytes(tree: &Tree) -> u64 {
+    tree.stats().level_bytes.iter().sum()
+}
+
+/// Writes keys as an engine does, which pays for each write. Returns the peak size of all files.
+fn write(
+    disk: &SimDisk,
+    tree: &mut Tree,
+    keys: impl Iterator<Item = u32>,
+    version: u64,
+    value: &[u8],
+) -> u64 {
+    let mut peak: u64 = 0;
+    for key in keys {
+        let key = stored_key(&scattered(key), version);
+        tree.write(&[(&key, value)]);
+        tree.pay((key.len() + value.len()) as u64).unwrap();
+        if tree.should_seal() {
+            seal(tree, version, version - 1);
+        }
+        peak = peak.max(disk.used_space());
+    }
+    peak
+}
+
+fn filled(disk: &SimDisk, options: TreeOptions) -> Tree {
+    let (mut tree, _) = open_with(Arc::new(disk.clone()), options).unwrap();
+    write(disk, &mut tree, 0..KEYS, 1, &VALUE);
     seal(&mut tree, 1, 1);
-    tree.clean_after_flush();
     settle(&mut tree).unwrap();
-    assert!(table_names(disk).len() > 100);
     tree
 }
 
-/// Settles the tree, and returns the input of its largest compaction, in full tables.
-fn largest_compaction(tree: &mut Tree) -> u64 {
-    while tree.flush_step(1000).unwrap().is_more_due {}
-    let mut bytes: u64 = 0;
-    while tree.compact_step(100).unwrap().is_more_due {
-        bytes = bytes.max(tree.compaction.as_ref().map_or(0, |job| job.plan.input_bytes()));
-    }
-    bytes / small_options().table_bytes
+/// Raises the watermark to a version, and collects the garbage.
+fn collect(tree: &mut Tree, version: u64, threshold: Threshold) {
+    seal(tree, version, version);
+    tree.collect_garbage_after_flush(Collection::of(threshold));
+    settle(tree).unwrap();
 }
 
 #[test]
-fn a_few_scattered_keys_do_not_make_one_compaction_of_the_whole_tree() {
-    let mut tree: Tree = cleaned(&SimDisk::new());
-    write(&mut tree, (0..KEYS).step_by(100), 2, &[0]);
-    seal(&mut tree, 2, 2);
-    tree.clean_after_flush();
-    let tables: u64 = largest_compaction(&mut tree);
-    assert!(tables < 8, "{tables} tables at once");
-    assert_eq!(tree.stats().entry_count, u64::from(KEYS - KEYS / 100));
+fn random_inserts_are_rewritten_only_a_few_times_and_need_little_extra_space() {
+    let disk = SimDisk::new();
+    let options =
+        TreeOptions { memtable_bytes: 16 << 10, table_bytes: 16 << 10, ..TreeOptions::new(OWNER) };
+    let (mut tree, _) = open_with(Arc::new(disk.clone()), options).unwrap();
+    let peak: u64 = write(&disk, &mut tree, 0..40_000, 1, &VALUE);
+    let counters = tree.stats().counters;
+    assert!(counters.flush_count > 320, "{counters:?}");
+    assert!(counters.bytes_compacted < 6 * counters.bytes_flushed, "{counters:?}");
+    // Much of that is the manifest, which is allocated in advance.
+    assert!(peak < table_bytes(&tree) * 5 / 4, "{peak} for {}", table_bytes(&tree));
 }
 
 #[test]
-fn a_table_of_scattered_keys_is_not_moved_down_whole() {
-    let mut tree: Tree = cleaned(&SimDisk::new());
-    // Only one level lies above the last, and the two new tables overlap nothing there.
-    tree.disk.options.base_level_bytes = tree.bytes() / 4;
-    for (version, half) in [(2, 0..KEYS / 2), (3, KEYS / 2..KEYS)] {
-        write(&mut tree, half.step_by(100), version, &[0]);
-        seal(&mut tree, version, version);
-    }
-    settle(&mut tree).unwrap();
-    seal(&mut tree, 3, 3);
-    tree.clean_after_flush();
-    let tables: u64 = largest_compaction(&mut tree);
-    assert!(tables < 8, "{tables} tables at once");
+fn replaced_values_are_freed() {
+    finds(Mutant::ReplacedVersionsNotCounted, |mutants| {
+        let disk = SimDisk::new();
+        let mut tree: Tree = filled(&disk, mutated(mutants));
+        let before: u64 = table_bytes(&tree);
+        write(&disk, &mut tree, 0..KEYS, 2, &[1]);
+        collect(&mut tree, 2, Threshold::Third);
+        assert_eq!(tree.stats().entry_count, u64::from(KEYS));
+        assert!(table_bytes(&tree) < before / 2);
+    });
 }
 
 #[test]
-fn a_cleaning_that_is_asked_for_during_another_follows_it() {
-    let mut tree: Tree = cleaned(&SimDisk::new());
-    write(&mut tree, 0..KEYS, 2, &[0]);
+fn garbage_stays_while_it_can_be_read_and_goes_with_its_tombstones() {
+    let disk = SimDisk::new();
+    let mut tree: Tree = filled(&disk, small_options());
+    write(&disk, &mut tree, 0..KEYS, 3, &TOMBSTONE);
+    collect(&mut tree, 2, Threshold::Any);
+    assert_eq!(tree.stats().entry_count, 2 * u64::from(KEYS));
+    collect(&mut tree, 3, Threshold::Third);
+    assert_eq!((table_names(&disk).len(), tree.is_reclaiming()), (0, false));
+}
+
+#[test]
+fn a_little_garbage_is_worth_a_rewrite_only_on_a_full_disk() {
+    let disk = SimDisk::new();
+    let mut tree: Tree = filled(&disk, TreeOptions { table_bytes: 32 << 10, ..small_options() });
+    let before = tree.stats();
+    write(&disk, &mut tree, 0..KEYS / 20, 2, &TOMBSTONE);
+    collect(&mut tree, 2, Threshold::Third);
+    let written: u64 = tree.stats().counters.bytes_compacted - before.counters.bytes_compacted;
+    assert!(written < table_bytes(&tree) / 4, "{written} bytes");
+    collect(&mut tree, 2, Threshold::Always);
+    assert!(tree.stats().entry_count < u64::from(KEYS - KEYS / 25));
+}
+
+/// The disk has room for a few tables, which is far less than the garbage or the data.
+#[test]
+fn a_full_disk_gets_the_space_of_deleted_keys_back() {
+    let disk = SimDisk::new();
+    let options = TreeOptions { table_bytes: 8 << 10, reserve_bytes: 128 << 10, ..small_options() };
+    let mut tree: Tree = filled(&disk, options);
+    write(&disk, &mut tree, 0..KEYS / 5, 2, &TOMBSTONE);
     seal(&mut tree, 2, 1);
-    tree.clean_after_flush();
-    while tree.flush_step(1000).unwrap().is_more_due {}
-    // Some tombstones reach the last level while they must still be kept.
-    let last_level = |tree: &Tree| *tree.stats().level_bytes.last().unwrap();
-    let before: u64 = last_level(&tree);
-    while last_level(&tree) == before {
-        assert!(tree.compact_step(100).unwrap().is_more_due);
-    }
-    seal(&mut tree, 2, 2);
-    tree.clean_after_flush();
-    while tree.flush_step(1000).unwrap().is_more_due {}
-    assert!(tree.is_cleaning_wanted(), "a cleaning that always began anew would never end");
     settle(&mut tree).unwrap();
-    assert_eq!((tree.stats().entry_count, tree.is_reclaiming()), (0, false));
+    // A fresh manifest has room for all the edits.
+    drop(tree);
+    let (mut tree, _) = open_with(Arc::new(disk.clone()), options).unwrap();
+    disk.set_capacity(Some(disk.used_space() + (16 << 10)));
+    let before: u64 = table_bytes(&tree);
+    collect(&mut tree, 2, Threshold::Any);
+    assert!(table_bytes(&tree) < before * 17 / 20, "{} of {before}", table_bytes(&tree));
 }
 
 #[test]
-fn a_cleaning_syncs_in_smaller_parts_than_other_compactions() {
-    let syncs_for_8_mb = |ask: fn(&mut Tree)| -> u64 {
+fn nothing_is_written_again_and_again_on_a_full_disk() {
+    let disk = SimDisk::new();
+    let mut tree: Tree = filled(&disk, small_options());
+    for version in 2..5 {
+        for key in 0..50 {
+            tree.write(&[(stored_key(&scattered(key), version), VALUE)]);
+        }
+        seal(&mut tree, version, 1);
+        if version == 4 {
+            disk.set_capacity(Some(disk.used_space() + 1_000));
+        }
+        _ = tree.flush_step(u64::MAX);
+    }
+    let written: u64 = disk.counters().bytes_written;
+    for _ in 0..20 {
+        assert!(matches!(tree.flush_step(u64::MAX), Err(TreeError::NoSpace(_))));
+        tree.compact_step(u64::MAX).unwrap();
+    }
+    assert_eq!((disk.counters().bytes_written, tree.is_compaction_due()), (written, false));
+
+    disk.set_capacity(None);
+    settle(&mut tree).unwrap();
+    assert!(tree.stats().level_tables[0] < small_options().level0_compact);
+}
+
+#[test]
+fn scans_that_skip_many_tombstones_get_them_removed() {
+    let (mut tree, _) = open(&SimDisk::new()).unwrap();
+    let key = |number: u32, version: u64| stored_key(&prefix(1, &number.to_be_bytes()), version);
+    // The deleted keys are too few bytes to count as garbage.
+    tree.write(&[(key(KEYS, 1), vec![1; 200_000])]);
+    for (version, value) in [(1, [1]), (2, TOMBSTONE)] {
+        (0..KEYS).for_each(|number| tree.write(&[(key(number, version), value)]));
+        seal(&mut tree, version, 0);
+        settle(&mut tree).unwrap();
+    }
+    let skipped = |tree: &Tree| {
+        let before: u64 = tree.stats().tombstones_skipped;
+        tree.scan(Scan { from: &[], to: None, at: Timestamp::MAX }, 1, 1).unwrap();
+        tree.stats().tombstones_skipped - before
+    };
+    assert_eq!(skipped(&tree), u64::from(KEYS));
+    assert!(tree.take_tombstone_ranges(&Watermarks::everywhere(Timestamp(1))).is_none());
+    let collection = tree.take_tombstone_ranges(&Watermarks::everywhere(Timestamp(2))).unwrap();
+    seal(&mut tree, 2, 2);
+    tree.collect_garbage_after_flush(collection);
+    settle(&mut tree).unwrap();
+    assert_eq!(skipped(&tree), 0);
+}
+
+#[test]
+fn a_collection_syncs_in_smaller_parts_than_a_merge() {
+    let syncs_for_8_mb = |level0_compact: usize, threshold: Threshold| -> u64 {
         let disk: SimDisk = SimDisk::new();
-        let (mut tree, _) = open_with(Arc::new(disk.clone()), TreeOptions::new(7)).unwrap();
-        write(&mut tree, 0..KEYS, 1, &[1; 4_000]);
+        let options = TreeOptions { level0_compact, ..TreeOptions::new(7) };
+        let (mut tree, _) = open_with(Arc::new(disk.clone()), options).unwrap();
+        (0..KEYS).for_each(|key| tree.write(&[(stored_key(&scattered(key), 1), [1; 4_000])]));
         seal(&mut tree, 1, 1);
-        ask(&mut tree);
-        while tree.flush_step(u64::MAX).unwrap().is_more_due {}
+        tree.flush_step(u64::MAX).unwrap();
+        if threshold != Threshold::Never {
+            tree.collect_garbage(Collection::of(threshold));
+        }
         let before: u64 = disk.counters().syncs;
         settle(&mut tree).unwrap();
         disk.counters().syncs - before
     };
-    let cleaning: u64 = syncs_for_8_mb(Tree::clean_after_flush);
-    let other: u64 = syncs_for_8_mb(Tree::request_full_compaction);
-    assert!(cleaning >= 15 && other < 10, "{cleaning} and {other} syncs");
+    let (collection, merge) =
+        (syncs_for_8_mb(2, Threshold::Always), syncs_for_8_mb(1, Threshold::Never));
+    assert!(collection >= 15 && merge < 10, "{collection} and {merge} syncs");
 }

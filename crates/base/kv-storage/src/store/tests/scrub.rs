@@ -13,7 +13,6 @@ fn small_options(mutants: Mutants) -> OpenOptions {
         memtable_bytes: 4 << 10,
         block_bytes: 256,
         table_bytes: 1 << 10,
-        base_level_bytes: 1 << 10,
         level0_compact: 2,
         mutants,
         ..TreeOptions::new(0)

@@ -25,8 +25,6 @@ pub(super) fn small_options(mutants: Mutants) -> OpenOptions {
         block_bytes: 256,
         restart_interval: 3,
         table_bytes: 4 << 10,
-        base_level_bytes: 8 << 10,
-        level_multiplier: 3,
         level0_compact: 2,
         level0_stop: 6,
         mutants,
