@@ -30,7 +30,7 @@ pub(crate) fn carry_out() -> Result<ExitCode, NodeError> {
         Command::ManPages { directory } => args::write_pages(directory)?,
         Command::Health(args) => return health::run(&args),
         Command::Dev(args) => dev::run(&args)?,
-        Command::Salvage(args) => salvage::run(&args)?,
+        Command::Salvage(args) => return salvage::run(&args),
         Command::Doctor(args) => return doctor::run(&args),
     }
     Ok(ExitCode::SUCCESS)

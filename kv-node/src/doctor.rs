@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use kv_storage::doctor::{self, DoctorError, Finding, GroupReport, Part, Probe, Report};
-use kv_storage::vfs::{OsVfs, Vfs};
+use kv_storage::vfs::OsVfs;
 use kv_types::id::ShardId;
 
 use crate::config::args::DoctorArgs;
@@ -28,22 +28,21 @@ const SYNC_SLOW: Duration = Duration::from_millis(25);
 pub(crate) fn run(args: &DoctorArgs) -> Result<std::process::ExitCode, NodeError> {
     let path = &args.data_dir;
     let unusable = |source| NodeError::DataDir { path: path.clone(), source };
-    // Opening a missing directory would create it.
     if !path.is_dir() {
         return Err(unusable(io::Error::new(
             io::ErrorKind::NotFound,
             "there is no such directory",
         )));
     }
-    let vfs: Arc<dyn Vfs> = Arc::new(OsVfs::new(path.clone()).map_err(unusable)?);
-    let report = doctor::check(vfs.clone()).map_err(|error| refused(path, error))?;
+    let report =
+        doctor::check(Arc::new(OsVfs::read_only(path))).map_err(|error| refused(path, error))?;
     let mut out = io::stdout().lock();
     print_report(&mut out, &report).map_err(unusable)?;
     if args.skip_probe {
         writeln!(out, "disk       not measured").map_err(unusable)?;
     } else {
         let begin = Instant::now();
-        match doctor::probe(&*vfs, &mut || begin.elapsed()) {
+        match doctor::probe(&OsVfs::new(path).map_err(unusable)?, &mut || begin.elapsed()) {
             Ok(probe) => print_probe(&mut out, &probe).map_err(unusable)?,
             Err(error @ DoctorError::NoSpace { .. }) => {
                 writeln!(out, "disk       not measured: {error}").map_err(unusable)?;

@@ -5,19 +5,24 @@
 //! Every local account can reach the port. If the cluster required a login, the port requires a token that is valid
 //! for this run only. The cluster's own credentials are no use here: they may have been lost with it.
 
+use std::collections::BTreeMap;
+use std::ffi::OsStr;
 use std::fs;
 use std::io::{self, Write as _};
 use std::net::{SocketAddr, TcpListener};
 use std::os::unix::fs::PermissionsExt as _;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use kv_client::access::{digest_of, new_token};
-use kv_storage::salvage::Salvage;
-use kv_storage::vfs::{OsVfs, Vfs as _};
-use kv_storage::{OpenError, OpenOptions};
+use kv_storage::engine::TREE_FOLDER;
+use kv_storage::salvage::{Loss, Salvage};
+use kv_storage::vfs::{OsVfs, Vfs};
+use kv_storage::{ASIDE_PREFIX, OpenError};
 use kv_types::cluster::Identity;
-use kv_types::id::{Address, Incarnation, NodeId, ShardId, Timestamp};
+use kv_types::id::{Address, KeyspaceId, ShardId, Timestamp};
+use kv_types::keyspace::{Catalog, DEFAULT_NAME};
+use kv_types::op::Key;
 use kv_types::ring;
 use kv_types::wire::{
     ClientReply, ClientRequest, Frame, HelloReply, LocalIdentity, Refusal, ReplyFrame,
@@ -25,17 +30,20 @@ use kv_types::wire::{
 use tokio::net::TcpStream;
 
 use crate::config::args::SalvageArgs;
-use crate::error::NodeError;
+use crate::error::{ExitCode, NodeError};
 use crate::net::frames::{Connection, ReadError};
 use crate::net::sockets;
 use crate::runtime::clock::unix_time;
 use crate::runtime::stop;
 
-/// Serves until a signal comes.
+/// The most lost keys that are listed by name.
+const LISTED_KEYS_MAX: usize = 1_000;
+
+/// Serves until a signal comes. The exit code then says whether anything is known to be lost.
 ///
 /// # Errors
 /// [`NodeError`]. *Nothing was changed.*
-pub(crate) fn run(args: &SalvageArgs) -> Result<(), NodeError> {
+pub(crate) fn run(args: &SalvageArgs) -> Result<std::process::ExitCode, NodeError> {
     let (path, address) = (&args.data_dir, SocketAddr::from(([127, 0, 0, 1], args.port)));
     let listener = TcpListener::bind(address)
         .map_err(|source| NodeError::Listen { address: address.to_string(), source })?;
@@ -43,7 +51,7 @@ pub(crate) fn run(args: &SalvageArgs) -> Result<(), NodeError> {
     let unusable = |source: io::Error| NodeError::DataDir { path: path.clone(), source };
     let refused = |source: OpenError| NodeError::Open { path: path.clone(), source };
     let whole = fs::canonicalize(path).map_err(unusable)?;
-    let original = OsVfs::new(&whole).map_err(unusable)?;
+    let original = OsVfs::read_only(&whole);
     let _lock = original.lock_dir("").map_err(|error| refused(OpenError::InUse(error)))?;
     let identity = kv_storage::identity::read(&original).map_err(|error| refused(error.into()))?;
     let no_member = || unusable(io::Error::other("it has never been part of a cluster"));
@@ -60,16 +68,18 @@ pub(crate) fn run(args: &SalvageArgs) -> Result<(), NodeError> {
         .prefix("kv-salvage-")
         .tempdir_in(place)
         .map_err(unwritable)?;
-    let data = copy.path().join("data");
-    let vfs = OsVfs::new(&data).map_err(unwritable)?;
-    copy_all(&whole, &data).map_err(unwritable)?;
-    let access_file = kv_storage::access::begin(&vfs, &identity, false);
-    let options = OpenOptions::new(&identity.cluster_name, NodeId::UNKNOWN, Incarnation(0));
-    let opened = kv_storage::open(Arc::new(vfs), options).map_err(refused)?;
+    let mut copies: Vec<Arc<dyn Vfs>> = Vec::new();
+    for store in copy_stores(&whole, &identity, copy.path()).map_err(unwritable)? {
+        copies.push(Arc::new(OsVfs::new(store).map_err(unwritable)?));
+    }
+    let newest: &dyn Vfs = &**copies.last().expect("the identity was copied");
+    let access_file = kv_storage::access::begin(newest, &identity, false);
     let now = Timestamp::at_millis(unix_time().as_millis() as u64);
-    let salvage =
-        opened.recovered.damage.clone().map_or_else(|| Salvage::new(opened, map, now), Err);
-    let mut salvage: Salvage = salvage.map_err(NodeError::Unsalvageable)?;
+    let mut salvage =
+        Salvage::new(copies, identity.incarnation, map, now).map_err(NodeError::Unsalvageable)?;
+    salvage.missing.retain(|shard| *shard != ShardId::META);
+    let is_complete: bool = salvage.missing.is_empty() && salvage.losses.is_empty();
+    let code = if is_complete { std::process::ExitCode::SUCCESS } else { ExitCode::Damaged.into() };
     // Both sources must agree: a node outside the meta group has only the file, which may lag behind the log.
     let is_open: bool = matches!(&access_file, Ok(Some(access)) if access.is_open())
         && matches!(salvage.answer(ClientRequest::Access), ClientReply::Access(view) if view.access.is_open());
@@ -93,23 +103,74 @@ pub(crate) fn run(args: &SalvageArgs) -> Result<(), NodeError> {
         let (listener, mut stopped) = (crate::runtime::run::prepare(listener)?, std::pin::pin!(stopped));
         loop {
             tokio::select! {
-                () = &mut stopped => return Ok(()),
+                () = &mut stopped => return Ok(code),
                 Ok((stream, _)) = listener.accept() => drop(tokio::spawn(serve(stream, Arc::clone(&shared), digest))),
             }
         }
     })
 }
 
-fn copy_all(from: &Path, to: &Path) -> io::Result<()> {
-    for entry in fs::read_dir(from)? {
-        let (from, to) = entry.map(|it| (it.path(), to.join(it.file_name())))?;
-        if from.is_file() {
-            fs::copy(&from, &to)?;
-        } else if from.is_dir() && !from.ends_with("lost+found") {
-            fs::create_dir(&to).and_then(|()| copy_all(&from, &to))?;
+/// Copies each store of a data directory to a directory of its own below `to`, and returns those, the oldest first.
+fn copy_stores(from: &Path, identity: &Identity, to: &Path) -> io::Result<Vec<PathBuf>> {
+    // The other files still belong to the corrupt store while that is being set aside.
+    let is_half_aside: bool = identity.repair.as_ref().is_some_and(|repair| !repair.is_set_aside);
+    let current_life = identity.life - u64::from(is_half_aside);
+    let mut stores: BTreeMap<u64, PathBuf> = BTreeMap::new();
+    for folder in ["", TREE_FOLDER].into_iter().filter(|folder| from.join(folder).is_dir()) {
+        for entry in fs::read_dir(from.join(folder))? {
+            let path: PathBuf = entry?.path();
+            let Some(name) = path.file_name().and_then(OsStr::to_str).filter(|_| path.is_file())
+            else {
+                continue;
+            };
+            let aside: Option<(u64, &str)> = name.strip_prefix(ASIDE_PREFIX).and_then(|rest| {
+                let (life, original) = rest.split_once('-')?;
+                Some((life.parse().ok()?, original))
+            });
+            // After a rebuild, they only await their removal.
+            if aside.is_some() && identity.repair.is_none() {
+                continue;
+            }
+            let (life, original) = aside.unwrap_or((current_life, name));
+            let store: &Path = stores.entry(life).or_insert_with(|| to.join(life.to_string()));
+            let target: PathBuf = store.join(folder).join(original);
+            if aside.is_some() || !target.exists() {
+                fs::create_dir_all(store.join(folder))?;
+                fs::copy(&path, &target)?;
+                // The original may have been made read-only.
+                fs::set_permissions(&target, fs::Permissions::from_mode(0o600))?;
+            }
         }
     }
-    Ok(())
+    Ok(stores.into_values().collect())
+}
+
+/// One line of the account.
+fn describe(loss: &Loss, catalog: &Catalog) -> String {
+    let keyspace = |key: &Key| match catalog.get(key.keyspace) {
+        Some(keyspace) => keyspace.name.clone(),
+        None if key.keyspace == KeyspaceId::DEFAULT => DEFAULT_NAME.into(),
+        None => format!("number {}", key.keyspace.0),
+    };
+    let name = |key: &Key| format!("'{}' in keyspace {}", key.bytes.escape_ascii(), keyspace(key));
+    let bound = |key: &Option<Key>, end: &str| match key {
+        Some(key) if key.keyspace.is_of_clients() => name(key),
+        Some(_) => "its internal rows".into(),
+        None => end.into(),
+    };
+    match loss {
+        Loss::Store(damage) => format!("- LOST: a whole store, because {damage}."),
+        Loss::Log(error) => format!("- LOST: the last writes of any shard, because {error}."),
+        Loss::Writes(shard, damage) => {
+            format!("- LOST: the last writes of {shard}, because {damage}.")
+        }
+        Loss::Rows(shard, first, last) => format!(
+            "- LOST: a corrupt block with some keys of {shard}, from {} to {}.",
+            bound(first, "its start"),
+            bound(last, "its end")
+        ),
+        Loss::Key(key) => format!("- LOST: key {}.", name(key)),
+    }
 }
 
 /// The warning of all that may be missing, and the next step.
@@ -125,12 +186,7 @@ fn account(
         "- Writes that were in flight may be present, although they were never acknowledged.".into(),
         "- Eventual keyspaces contain only the keys that this node held.".into(),
     ];
-    let missing: Vec<String> = salvage
-        .missing
-        .iter()
-        .filter(|it| **it != ShardId::META)
-        .map(ToString::to_string)
-        .collect();
+    let missing: Vec<String> = salvage.missing.iter().map(ToString::to_string).collect();
     if !missing.is_empty() {
         lines.push(format!(
             "- ALL KEYS of {} are missing: this node had no replica of them.",
@@ -138,8 +194,14 @@ fn account(
         ));
     }
     if identity.repair.is_some() {
-        lines
-            .push("- ANY KEY may be missing: this node was being rebuilt after corruption.".into());
+        lines.push("- This node was being rebuilt. Shards that it had not rebuilt yet are as of its corruption.".into());
+    }
+    let (keys, others): (Vec<&Loss>, Vec<&Loss>) =
+        salvage.losses.iter().partition(|loss| matches!(loss, Loss::Key(_)));
+    let listed = others.into_iter().chain(keys.iter().copied().take(LISTED_KEYS_MAX));
+    lines.extend(listed.map(|loss| describe(loss, salvage.catalog())));
+    if keys.len() > LISTED_KEYS_MAX {
+        lines.push(format!("- LOST: {} more keys.", keys.len() - LISTED_KEYS_MAX));
     }
     let [committed, dropped] = salvage.settled_counts;
     if committed + dropped > 0 {

@@ -1,6 +1,7 @@
 //! From the last data directory to a new cluster, by the commands of the manual.
 
 use std::assert_matches;
+use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::os::unix::fs::PermissionsExt as _;
 
@@ -29,7 +30,8 @@ fn salvage(lost: &Cluster) -> (String, Cluster) {
     let line = said.lines().last().unwrap().split_whitespace().skip(1);
     assert_eq!(lost.kv("").args(line).succeeds().stderr, "");
     assert!(Client::connect(vec![format!("127.0.0.1:{port}")]).unwrap().put("k", "v").is_err());
-    assert!(process.signal("INT").success());
+    let is_complete = !said.contains("LOST") && !said.contains("ALL KEYS");
+    assert_eq!(process.signal("INT").success(), is_complete);
     let new = Cluster::start(1);
     new.kv(&format!("restore {}", lost.path("salvaged.kvb").display())).succeeds();
     (said, new)
@@ -110,6 +112,72 @@ fn one_directory_of_three_gives_all_types_and_keyspaces_and_whole_transactions()
     new.kv("delete c1 c2").succeeds();
     assert_eq!(export(&new), before);
     assert_eq!(fs::read(lost.data_dir(0).join("RUNS")).unwrap(), identity);
+}
+
+#[test]
+fn a_node_that_has_set_its_corrupt_data_aside_gives_all_keys_but_those_of_the_block() {
+    let mut lost = Cluster::builder(1).options(&["--shards", "1", "--memory", "512MiB"]).start();
+    let value = |number: u32| {
+        (0..150).map(move |part: u32| (number * 150 + part).wrapping_mul(2_654_435_761).to_string())
+    };
+    let value = |number: u32| value(number).collect::<String>();
+    let fields: String =
+        (0..1_000).map(|number| format!("hash set big f{number} {}\n", value(number))).collect();
+    let rows: String = (0..2_000).map(|number| format!("k{number},{}\n", value(number))).collect();
+    lost.kv("batch --timeout 60").input(fields).succeeds();
+    lost.kv("import - --no-header --timeout 60").input(rows).succeeds();
+    let before = lost.kv("export").succeeds().stdout;
+    // An idle node flushes. The strings come first in the table, and the nodes of the hash last.
+    let tables =
+        || fs::read_dir(lost.data_dir(0).join("tree")).unwrap().map(|entry| entry.unwrap().path());
+    let is_complete = |path: &_| {
+        fs::read(path).is_ok_and(|bytes| {
+            bytes.rchunks(48).next().is_some_and(|footer| footer.starts_with(b"KVTT"))
+        })
+    };
+    let table = wait::until("the keys are flushed", || tables().find(is_complete));
+    lost.stop(0);
+    let mut bytes = fs::read(&table).unwrap();
+    let size = bytes.len();
+    [size / 10, size * 9 / 10].into_iter().for_each(|offset| bytes[offset] ^= 1);
+    fs::write(&table, bytes).unwrap();
+    lost.restart(0);
+    wait::until("the node has given up its data", || {
+        lost.kv("export --timeout 1").output();
+        (!table.exists()).then_some(())
+    });
+    lost.kill(0);
+    let doctor = build::kv_node()
+        .args(["doctor", "--skip-probe", "--data-dir"])
+        .arg(lost.data_dir(0))
+        .output();
+    assert!(String::from_utf8(doctor.unwrap().stdout).unwrap().contains("kv-node salvage"));
+
+    let (said, new) = salvage(&lost);
+    assert!(said.contains("LOST: a corrupt block") && said.contains("LOST: key 'big'"), "{said}");
+    let after = new.kv("export").succeeds().stdout;
+    let before: BTreeSet<&str> = before.lines().collect();
+    assert!(after.lines().all(|line| before.contains(line)));
+    assert!((1_990..=2_000).contains(&after.lines().count()), "{} lines", after.lines().count());
+}
+
+#[test]
+#[ignore = "needs root"]
+fn the_offline_tools_read_a_read_only_mount() {
+    let mut lost = Cluster::start(1);
+    lost.kv("put key value").succeeds();
+    lost.stop(0);
+    let script = r#"mount --bind -o ro "$1" "$1" && "$0" doctor --skip-probe --data-dir "$1" &&
+        exec "$0" salvage --data-dir "$1" --port "$2""#;
+    let (port, mut command) = (ports::free(1)[0].to_string(), build::isolated("unshare"));
+    command.args(["--mount", "sh", "-c", script]).arg(build::kv_node().get_program());
+    command.arg(lost.data_dir(0)).arg(&port);
+    let process = Process::start_with_output(command, &lost.path("salvage.log"));
+    wait::until("the command", || process.log().find("kvb"));
+    lost.kv("get key")
+        .env("KV_ENDPOINTS", format!("127.0.0.1:{port}"))
+        .succeeds()
+        .prints("value\n");
 }
 
 #[test]

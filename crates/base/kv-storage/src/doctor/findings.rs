@@ -1,6 +1,7 @@
 //! Findings of an examination, in words.
 
 use kv_types::id::ShardId;
+use kv_types::storage::StorageDamage;
 
 use crate::causes::chain;
 use crate::engine::damage_of;
@@ -28,7 +29,7 @@ const REPLACE: &str = "Check the drive, keep the directory unchanged, and leave 
      directory: it lacks votes and writes that the node has acknowledged since.";
 const REPAIR: &str = "Check the drive, then start the node: it moves its data to names that begin with \
      `damaged-` and rebuilds it from the other nodes. It does not count toward quorums until then, so the \
-     others must form a majority of every shard. If they do not, keep the directory unchanged. Do not \
+     others must form a majority of every shard. If they do not, use 'kv-node salvage'. Do not \
      restore an older copy of the directory: it lacks votes and writes that the node has acknowledged since.";
 const LOG_LOST: &str =
     "This part of the Raft log held votes and acknowledged entries, which may be committed.";
@@ -68,6 +69,14 @@ pub(super) fn log_missing() -> Finding {
     let advice = "Put the files back if they were moved. If they are lost, leave the node stopped. The \
          cluster stays available while the other nodes form a majority.";
     finding("wal-*.log", 0, what, (meaning, advice))
+}
+
+pub(super) fn rebuilding(damage: &StorageDamage) -> Finding {
+    let meaning = "The node found this corruption, moved its data to names that begin with `damaged-`, and has not \
+         finished its rebuild. The other files may lack any shard.";
+    let advice = "Start the node while the others form a majority of every shard. If they cannot, keep the \
+         directory unchanged, and recover its data with 'kv-node salvage'.";
+    finding(&damage.file, damage.offset, damage.what.clone(), (meaning, advice))
 }
 
 pub(super) fn log(error: &RecoveryError) -> Finding {

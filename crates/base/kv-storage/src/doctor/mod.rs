@@ -121,6 +121,9 @@ pub fn check(vfs: Arc<dyn Vfs>) -> Result<Report, DoctorError> {
     if identity.cluster.is_some() && !log::exists(&*vfs)? {
         report.findings.push(findings::log_missing());
     }
+    report
+        .findings
+        .extend(identity.repair.as_ref().map(|repair| findings::rebuilding(&repair.damage)));
     let logs = report.check_log(&*vfs, &identity)?;
     let applied = report.check_tree(&vfs, &identity);
     report.join(logs, applied);

@@ -47,6 +47,7 @@
 mod garbage;
 mod outgoing;
 mod reading;
+mod salvage;
 mod staging;
 mod stored;
 #[cfg(test)]

@@ -62,6 +62,7 @@ mod open;
 mod options;
 mod prefetch;
 mod retention;
+pub(crate) mod salvage;
 mod scrub;
 mod stats;
 mod table;

@@ -8,13 +8,15 @@
 //! such locks on the machine. They do tell their server of a lock on the bytes of a file that is
 //! open for writing; hence the lock of a file, by `fcntl`.
 
+use std::fmt::Debug;
 use std::fs::{self, File, OpenOptions};
 use std::io;
 use std::os::unix::fs::{
     DirBuilderExt as _, FileExt as _, OpenOptionsExt as _, PermissionsExt as _,
 };
 use std::path::{Path, PathBuf};
-use std::time::Duration;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use rustix::fs::FlockOperation;
 use rustix::io::{Errno, retry_on_intr};
@@ -35,6 +37,14 @@ const PAGE_BYTES_MAX: u64 = 64 * 1024;
 #[derive(Clone, Debug)]
 pub struct OsVfs {
     root: PathBuf,
+    is_read_only: bool,
+    observer: Option<Arc<dyn ReadObserver>>,
+}
+
+/// Learns how long the reads of files take.
+pub trait ReadObserver: Debug + Send + Sync {
+    /// A read of so many bytes has taken this time.
+    fn on_read(&self, bytes: usize, time: Duration);
 }
 
 impl OsVfs {
@@ -45,7 +55,27 @@ impl OsVfs {
     pub fn new(root: impl Into<PathBuf>) -> io::Result<Self> {
         let root = root.into();
         create_dir_durably(&root, DIR_MODE)?;
-        Ok(Self { root })
+        Ok(Self { root, is_read_only: false, observer: None })
+    }
+
+    /// The existing directory `root`, in which nothing can be changed. It may be on a read-only file system.
+    pub fn read_only(root: impl Into<PathBuf>) -> Self {
+        Self { root: root.into(), is_read_only: true, observer: None }
+    }
+
+    /// The same directory, whose files report their reads.
+    #[must_use]
+    pub fn observed_by(self, observer: Arc<dyn ReadObserver>) -> Self {
+        Self { observer: Some(observer), ..self }
+    }
+
+    /// The path of a file that is about to be changed.
+    fn writable(&self, path: &str) -> io::Result<PathBuf> {
+        if self.is_read_only {
+            Err(io::ErrorKind::ReadOnlyFilesystem.into())
+        } else {
+            self.named(path)
+        }
     }
 
     /// Takes all rights to the directory from others than its owner, if all users have some. A group that alone has
@@ -88,8 +118,8 @@ fn create_dir_durably(dir: &Path, mode: u32) -> io::Result<()> {
 }
 
 /// Takes the bytes of a file.
-fn take_bytes(file: File) -> io::Result<DirLock> {
-    let lock = || rustix::fs::fcntl_lock(&file, FlockOperation::NonBlockingLockExclusive);
+fn take_bytes(file: File, operation: FlockOperation) -> io::Result<DirLock> {
+    let lock = || rustix::fs::fcntl_lock(&file, operation);
     match retry_on_intr(lock) {
         Ok(()) => Ok(DirLock::new(file)),
         Err(Errno::ACCESS | Errno::AGAIN) => Err(busy_elsewhere()),
@@ -104,12 +134,13 @@ impl Vfs for OsVfs {
     fn create(&self, path: &str) -> io::Result<Box<dyn VfsFile>> {
         let mut options = OpenOptions::new();
         options.read(true).write(true).create_new(true).mode(FILE_MODE);
-        Ok(Box::new(OsFile(options.open(self.named(path)?)?)))
+        Ok(Box::new(OsFile(options.open(self.writable(path)?)?, self.observer.clone())))
     }
 
     fn open(&self, path: &str) -> io::Result<Box<dyn VfsFile>> {
-        let file = OpenOptions::new().read(true).write(true).open(self.named(path)?)?;
-        Ok(Box::new(OsFile(file)))
+        let file =
+            OpenOptions::new().read(true).write(!self.is_read_only).open(self.named(path)?)?;
+        Ok(Box::new(OsFile(file, self.observer.clone())))
     }
 
     #[expect(clippy::disallowed_methods, reason = "the simulator never runs on the system's files")]
@@ -134,19 +165,19 @@ impl Vfs for OsVfs {
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
         split_rename(from, to)?;
-        fs::rename(self.path(from)?, self.path(to)?)
+        fs::rename(self.writable(from)?, self.path(to)?)
     }
 
     fn link(&self, existing: &str, new: &str) -> io::Result<()> {
-        fs::hard_link(self.named(existing)?, self.named(new)?)
+        fs::hard_link(self.named(existing)?, self.writable(new)?)
     }
 
     fn remove(&self, path: &str) -> io::Result<()> {
-        fs::remove_file(self.named(path)?)
+        fs::remove_file(self.writable(path)?)
     }
 
     fn create_dir(&self, path: &str) -> io::Result<()> {
-        fs::DirBuilder::new().mode(DIR_MODE).create(self.named(path)?)
+        fs::DirBuilder::new().mode(DIR_MODE).create(self.writable(path)?)
     }
 
     fn sync_dir(&self, dir: &str) -> io::Result<()> {
@@ -169,16 +200,20 @@ impl Vfs for OsVfs {
 
     fn lock_file(&self, path: &str, is_new: bool) -> io::Result<DirLock> {
         let mut options = OpenOptions::new();
-        options.read(true).write(true).create_new(is_new).mode(FILE_MODE);
+        options.read(true).write(!self.is_read_only).create_new(is_new).mode(FILE_MODE);
         match options.open(self.named(path)?) {
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Err(busy_elsewhere()),
-            result => take_bytes(result?),
+            // An exclusive lock needs a file that is open for writing. A shared one keeps out a node just as well.
+            result if self.is_read_only => {
+                take_bytes(result?, FlockOperation::NonBlockingLockShared)
+            }
+            result => take_bytes(result?, FlockOperation::NonBlockingLockExclusive),
         }
     }
 }
 
 #[derive(Debug)]
-struct OsFile(File);
+struct OsFile(File, Option<Arc<dyn ReadObserver>>);
 
 impl OsFile {
     /// Claims space by `fallocate`, which a signal may interrupt and a file system may not know.
@@ -208,7 +243,9 @@ impl OsFile {
 }
 
 impl VfsFile for OsFile {
+    #[expect(clippy::disallowed_methods, reason = "the simulator never runs on the system's files")]
     fn read_at(&self, offset: u64, buffer: &mut [u8]) -> io::Result<usize> {
+        let began = Instant::now();
         let mut done = 0;
         while done < buffer.len() {
             match self.0.read_at(&mut buffer[done..], offset + done as u64) {
@@ -217,6 +254,9 @@ impl VfsFile for OsFile {
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
                 Err(error) => return Err(error),
             }
+        }
+        if let Some(observer) = &self.1 {
+            observer.on_read(done, began.elapsed());
         }
         Ok(done)
     }
@@ -260,7 +300,7 @@ mod tests {
 
     /// Claims space, with these answers of `fallocate` in turn.
     fn claim(answers: &[Errno]) -> (io::Result<()>, u64) {
-        let file = OsFile(tempfile::tempfile().unwrap());
+        let file = OsFile(tempfile::tempfile().unwrap(), None);
         let mut answers = answers.iter();
         let claimed = file.claim(100_000, || answers.next().map_or(Ok(()), |errno| Err(*errno)));
         assert_eq!(answers.next(), None);

@@ -201,7 +201,8 @@ impl Findings {
 
     fn data(&mut self, Status { node, damage, .. }: &Status, report: &Report) {
         if let Some(damage) = damage {
-            let advice = "The node rebuilds its data from the other replicas automatically. Check the drive.";
+            let advice = "Check the drive. The node rebuilds each shard for which the other replicas form a \
+                          majority. For any other shard, stop the nodes and use 'kv-node salvage'.";
             let text = format!("{node} has corrupt data: {damage}");
             self.add((Warning, Topic::Damage), &[*node], text, advice);
         }

@@ -35,6 +35,7 @@
 mod builder;
 mod cursor;
 mod index;
+pub(super) mod salvage;
 mod verify;
 
 use std::io;

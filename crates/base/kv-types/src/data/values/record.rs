@@ -107,6 +107,15 @@ impl Datum {
         node_key(keyspace, generation, node)
     }
 
+    /// The keys of all rows that its nodes may have, in order.
+    pub fn node_keys(&self, keyspace: KeyspaceId) -> impl DoubleEndedIterator<Item = Key> {
+        let count: u64 = match self {
+            Self::Record(record) if record.generation > 0 => record.last_node + 1,
+            _ => 0,
+        };
+        (0..count).map(move |node| self.node_key(keyspace, node))
+    }
+
     pub(crate) fn kind(&self) -> Kind {
         let Self::Record(record) = self else { return Kind::String };
         record.kind

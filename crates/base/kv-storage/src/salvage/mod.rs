@@ -3,6 +3,14 @@
 //! Every entry of the log is applied, whether or not it is known to be committed: a write can be acknowledged before
 //! this copy hears so. Then each prepared transaction ends as its anchor has decided, as far as this copy knows. That
 //! changes the directory, so it is done on a copy.
+//!
+//! A directory whose rebuild has not ended has several stores: the new one, and those that were set aside as corrupt.
+//! Each shard comes from the store in which it has got furthest. Corrupt blocks cost only the keys that depend on them,
+//! and every [`Loss`] is reported.
+
+mod store;
+#[cfg(test)]
+mod tests;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -11,24 +19,43 @@ use kv_types::access::{Access, AccessView};
 use kv_types::cluster::ClusterMap;
 use kv_types::cluster_time::ClusterTime;
 use kv_types::eventual::{Cell, Holdings, Reply, Request, Served, Subject, Ticket};
-use kv_types::id::{LogId, LogIndex, RequestHandle, SessionId, ShardId, Timestamp};
+use kv_types::id::{Incarnation, LogId, LogIndex, RequestHandle, SessionId, ShardId, Timestamp};
 use kv_types::index::{Schema, SchemaView};
 use kv_types::keyspace::{Catalog, KeyspaceChange, Keyspaces};
 use kv_types::machine::{Command, LocalQuery, Query};
-use kv_types::op::{Page, WriteResult};
+use kv_types::op::{Key, Page, WriteResult};
 use kv_types::read::{Answer, LocalAnswer, Run};
 use kv_types::storage::{Entry, Outcome, Read, StorageDamage, StorageReply};
 use kv_types::txn::{Decision, TxnOutcome};
 use kv_types::values::{Done, Output, Script};
 use kv_types::wire::{ClientReply, ClientRequest, MapView, Refusal};
 
-use crate::Opened;
-use crate::engine::Engine;
+use crate::engine::{Engine, damage_of};
+use crate::vfs::Vfs;
+use store::Store;
+
+/// Something that corruption has destroyed.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Loss {
+    /// A whole store cannot be opened.
+    Store(StorageDamage),
+    /// The log cannot be read beyond this error, so the later writes of all shards are missing.
+    Log(String),
+    /// The last writes of a shard cannot be applied.
+    Writes(ShardId, StorageDamage),
+    /// Some rows of a shard from one key to another; none stands for the shard's end. Either may be of an internal
+    /// keyspace.
+    Rows(ShardId, Option<Key>, Option<Key>),
+    /// A key whose newest value is lost, or a part of that.
+    Key(Key),
+}
 
 /// A data directory that answers reads as if it were a whole cluster.
 #[derive(Debug)]
 pub struct Salvage {
-    engine: Engine,
+    stores: Vec<Store>,
+    /// The store of each shard.
+    sources: BTreeMap<ShardId, usize>,
     map: ClusterMap,
     catalog: Arc<Catalog>,
     schema: Arc<Schema>,
@@ -41,8 +68,22 @@ pub struct Salvage {
     is_typed: bool,
     /// The shards of which this copy has nothing.
     pub missing: Vec<ShardId>,
+    /// What corruption has cost.
+    pub losses: Vec<Loss>,
     /// The numbers of prepared transactions that were committed, and that were given up.
     pub settled_counts: [usize; 2],
+}
+
+/// The store in which each shard has applied the most; of equal ones the newest, which is not known to be corrupt.
+fn furthest(stores: &[Store]) -> BTreeMap<ShardId, usize> {
+    let mut best: BTreeMap<ShardId, (LogIndex, usize)> = BTreeMap::new();
+    for (number, store) in stores.iter().enumerate() {
+        for (shard, applied) in store.engine.all_applied() {
+            let known = best.entry(shard).or_default();
+            *known = (applied.index, number).max(*known);
+        }
+    }
+    best.into_iter().map(|(shard, (_, number))| (shard, number)).collect()
 }
 
 fn refuse(reason: impl Into<String>) -> ClientReply {
@@ -50,22 +91,40 @@ fn refuse(reason: impl Into<String>) -> ClientReply {
 }
 
 impl Salvage {
-    /// Brings a directory to its end. Clients get `map`; values expire as of `now`.
+    /// Brings the stores of a directory to their ends. `copies` have one store each, the oldest first. Clients get
+    /// `map`; values expire as of `now`.
     ///
     /// # Errors
-    /// The damage that was met. *The directory is of no further use.*
-    pub fn new(opened: Opened, map: ClusterMap, now: Timestamp) -> Result<Self, StorageDamage> {
-        let mut groups = opened.recovered.groups;
-        groups.retain(|_, it| {
-            !it.is_removed && (it.applied.index > LogIndex(0) || !it.entries.is_empty())
-        });
-        let missing =
-            map.shards.iter().map(|it| it.shard).filter(|it| !groups.contains_key(it)).collect();
-        let (engine, catalog) = (opened.engine, Arc::default());
+    /// The corruption that leaves nothing to serve. *The copies are of no further use.*
+    pub fn new(
+        copies: Vec<Arc<dyn Vfs>>,
+        incarnation: Incarnation,
+        map: ClusterMap,
+        now: Timestamp,
+    ) -> Result<Self, StorageDamage> {
+        let (mut stores, mut losses): (Vec<Store>, Vec<Loss>) = Default::default();
+        for vfs in copies {
+            match Store::open(vfs, incarnation) {
+                Ok(store) => stores.push(store),
+                Err(damage) => losses.push(Loss::Store(damage)),
+            }
+        }
+        let sources: BTreeMap<ShardId, usize> = furthest(&stores);
+        if let Some(Loss::Store(damage)) = losses.first().filter(|_| sources.is_empty()) {
+            return Err(damage.clone());
+        }
+        let missing = map
+            .shards
+            .iter()
+            .map(|entry| entry.shard)
+            .filter(|shard| !sources.contains_key(shard))
+            .collect();
         let mut this = Self {
-            engine,
+            stores,
+            sources,
+            losses,
             map,
-            catalog,
+            catalog: Arc::default(),
             schema: Arc::default(),
             access: Access::first(true).into(),
             at: now,
@@ -74,31 +133,63 @@ impl Salvage {
             missing,
             settled_counts: [0; 2],
         };
-        for (shard, group) in &groups {
-            let behind: usize =
-                group.entries.partition_point(|entry| entry.id.index <= group.applied.index);
-            group.entries[behind..]
-                .chunks(1_024)
-                .try_for_each(|entries| this.apply(*shard, entries).map(drop))?;
-        }
-        for shard in groups.keys().copied().filter(|shard| *shard != ShardId::LOCAL) {
-            this.run(shard, &Command::Noop)?;
-            for (txn, prepared) in this.engine.transactions(shard).prepared {
+        this.settle_transactions()?;
+        this.drop_corrupt_blocks()?;
+        Ok(this)
+    }
+
+    fn settle_transactions(&mut self) -> Result<(), StorageDamage> {
+        let shards: Vec<ShardId> =
+            self.sources.keys().copied().filter(|shard| *shard != ShardId::LOCAL).collect();
+        for shard in shards {
+            self.run(shard, &Command::Noop)?;
+            for (txn, prepared) in self.engine(shard).transactions(shard).prepared {
                 let fence =
                     Command::Decide { request: prepared.request, txn, decision: Decision::Abort };
-                let answer = groups
-                    .contains_key(&prepared.anchor)
-                    .then(|| this.run(prepared.anchor, &fence))
-                    .transpose()?;
-                let outcome: TxnOutcome = match answer.flatten() {
+                let has_anchor: bool = self.sources.contains_key(&prepared.anchor);
+                let answer = if has_anchor { self.run(prepared.anchor, &fence)? } else { None };
+                let outcome: TxnOutcome = match answer {
                     Some(Outcome::Decided { outcome, .. }) => outcome,
                     Some(_) | None => TxnOutcome::Aborted,
                 };
-                this.settled_counts[usize::from(outcome == TxnOutcome::Aborted)] += 1;
-                this.run(shard, &Command::Finish { txn, outcome })?;
+                self.settled_counts[usize::from(outcome == TxnOutcome::Aborted)] += 1;
+                self.run(shard, &Command::Finish { txn, outcome })?;
             }
         }
-        Ok(this)
+        Ok(())
+    }
+
+    /// Comes last, because an apply would take a lost key for one that does not exist.
+    fn drop_corrupt_blocks(&mut self) -> Result<(), StorageDamage> {
+        for (number, store) in self.stores.iter_mut().enumerate() {
+            let is_source = |shard: &ShardId| self.sources.get(shard) == Some(&number);
+            if !self.sources.keys().any(is_source) {
+                continue;
+            }
+            let matters =
+                |loss: &Loss| !matches!(loss, Loss::Writes(shard, _) if !is_source(shard));
+            self.losses.extend(store.losses.drain(..).filter(matters));
+            let lost =
+                store.engine.drop_corrupt_blocks(&store.vfs, store.options).map_err(damage_of)?;
+            let ranges = lost.ranges.into_iter().filter(|(shard, ..)| is_source(shard));
+            self.losses.extend(ranges.map(|(shard, first, last)| Loss::Rows(shard, first, last)));
+            let keys = lost
+                .keys
+                .into_iter()
+                .filter(|(shard, key)| is_source(shard) && key.keyspace.is_of_clients());
+            self.losses.extend(keys.map(|(_, key)| Loss::Key(key)));
+        }
+        Ok(())
+    }
+
+    /// The engine with a shard. Any other one has it as an empty shard.
+    fn engine(&mut self, shard: ShardId) -> &mut Engine {
+        &mut self.stores[self.sources.get(&shard).copied().unwrap_or(0)].engine
+    }
+
+    /// The keyspaces, for the names in the [losses](Self::losses).
+    pub fn catalog(&self) -> &Catalog {
+        &self.catalog
     }
 
     /// Uses the users and roles of the file `ACCESS` if they are newer. A node outside the meta group has no others.
@@ -109,23 +200,13 @@ impl Salvage {
     }
 
     fn run(&mut self, shard: ShardId, command: &Command) -> Result<Option<Outcome>, StorageDamage> {
-        let last: LogId = self.engine.applied(shard);
-        self.apply(
-            shard,
-            &[Entry {
-                id: LogId { index: last.index.next(), ..last },
-                payload: command.encode().into(),
-            }],
-        )
-    }
-
-    /// Returns the last outcome.
-    fn apply(
-        &mut self,
-        shard: ShardId,
-        entries: &[Entry],
-    ) -> Result<Option<Outcome>, StorageDamage> {
-        let (mut outcomes, summary) = match self.engine.apply(shard, entries) {
+        let engine: &mut Engine = self.engine(shard);
+        let last: LogId = engine.applied(shard);
+        let entry = Entry {
+            id: LogId { index: last.index.next(), ..last },
+            payload: command.encode().into(),
+        };
+        let (mut outcomes, summary) = match engine.apply(shard, &[entry]) {
             StorageReply::Applied { outcomes, summary, .. } => (outcomes, summary),
             StorageReply::Damaged(damage) => return Err(damage),
             reply => unreachable!("an apply is not answered with {reply:?}"),
@@ -149,7 +230,7 @@ impl Salvage {
 
     fn read(&mut self, shard: ShardId, query: Query) -> Result<Answer, Box<ClientReply>> {
         let timestamp: Timestamp = if self.is_typed { self.at } else { Timestamp::MAX };
-        match self.engine.read(&Read {
+        match self.engine(shard).read(&Read {
             handle: RequestHandle(0),
             shard,
             at_least: LogIndex(0),
@@ -157,7 +238,10 @@ impl Salvage {
             query,
         }) {
             StorageReply::Read { result: Ok(answer), .. } => Ok(answer),
-            reply => Err(refuse(format!("the copy cannot be read: {reply:?}")).into()),
+            StorageReply::Read { result: Err(error), .. } => {
+                Err(refuse(format!("the copy cannot be read: {error}")).into())
+            }
+            reply => unreachable!("a read is not answered with {reply:?}"),
         }
     }
 
@@ -277,7 +361,7 @@ impl Salvage {
     }
 
     fn read_own(&mut self, query: LocalQuery) -> Result<Answer, Box<ClientReply>> {
-        if self.engine.applied(ShardId::LOCAL).index == LogIndex(0) {
+        if !self.sources.contains_key(&ShardId::LOCAL) {
             return Ok(Answer::Page(Page::default()));
         }
         self.read(ShardId::LOCAL, Query::Local(query.into()))
