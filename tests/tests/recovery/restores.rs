@@ -494,6 +494,56 @@ fn a_restore_resumes_at_a_point_with_other_tables_and_indexes() {
 
 #[test]
 #[ignore = "slow"]
+fn a_reload_keeps_the_operators_tables_and_none_of_a_later_point() {
+    let ((source, backups), target) = (continuous_source(), small());
+    // The full backup lacks this keyspace.
+    script(&source, "keyspace create shop\nuse shop\nput k v\n");
+    script(&target, "keyspace create shop\n");
+    let sql = |cluster: &Cluster, keyspace: &str, text: &str| {
+        cluster.kv(&format!("--keyspace {keyspace} sql --format csv")).arg(text).succeeds().stdout
+    };
+    let first = await_restore_point(&source);
+    for keyspace in ["default", "shop"] {
+        sql(&source, keyspace, "CREATE TABLE later (a TEXT)");
+        sql(&target, keyspace, "CREATE TABLE mine (a TEXT)");
+    }
+    await_restore_point(&source);
+    follow(&target, backups.path()).kill();
+
+    let promote = format!("--timeout 60 restore --promote --source-lost --at {first}");
+    target.kv(&promote).arg(backups.path()).succeeds();
+    for keyspace in ["default", "shop"] {
+        let tables = sql(&target, keyspace, "SHOW TABLES");
+        assert!(tables.contains("mine") && !tables.contains("later"), "{keyspace}: {tables}");
+    }
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_resumed_restore_does_not_replace_an_index_of_the_operator() {
+    let ((source, backups), target) = (continuous_source(), small());
+    fill(&source);
+    script(
+        &source,
+        "index create i --prefix k --field n:text\nindex create j --prefix k --field m:text\n",
+    );
+    let first = await_restore_point(&source);
+    script(&source, "put later v\n");
+    let second = await_restore_point(&source);
+    let restore = |at| target.kv(&format!("--timeout 60 restore --at {at}")).arg(backups.path());
+    let mut interrupted =
+        Process::start_with_output(restore(first).into_command(), &target.path("first.log"));
+    let indexes = || String::from_utf8(target.kv("index list").output().stdout).unwrap();
+    wait::until("the restore builds the index", || indexes().find("n:text"));
+    interrupted.kill();
+    script(&target, "index drop i\nindex create i --prefix mine --field n:text\n");
+
+    restore(second).arg("--resume").exits(4).says("index 'i' in keyspace 'default' differs");
+    assert!(indexes().contains("mine"));
+}
+
+#[test]
+#[ignore = "slow"]
 fn a_resumed_restore_keeps_the_grants_on_its_keyspace() {
     let ((source, backups), target) = (continuous_source(), small());
     fill(&source);

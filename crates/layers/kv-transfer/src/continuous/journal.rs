@@ -6,12 +6,14 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use kv_router::Call;
+use kv_sql::keyspaces;
 use kv_task::{Handle, StoreError as _, answer, catalog};
 use kv_types::codec;
 use kv_types::feed::Feed;
 use kv_types::id::{KeyspaceId, Timestamp};
+use kv_types::index::Shape;
 use kv_types::keyspace::{KeyspaceChange, Setting};
-use kv_types::op::{Key, Value, WriteOp};
+use kv_types::op::{Key, Row, Value, WriteOp};
 use kv_types::values::ErrorKind;
 use serde::{Deserialize, Serialize};
 
@@ -19,12 +21,17 @@ use crate::Error;
 use crate::load::{Fence, Load};
 use crate::record::Item;
 
+/// The keys of `kv.system` that define SQL tables begin with this.
+const TABLES_PREFIX: &str = "table/";
+
 /// The journal of one restore.
 #[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
 pub(super) struct Journal {
     /// The source's id for each keyspace of the target, so that another keyspace of the same name inherits no grants.
     /// The progress forgets these ids when a reload begins.
     pub(super) origins: BTreeMap<String, KeyspaceId>,
+    /// The definitions of the SQL tables that the target had before the first run. A reload keeps them.
+    pub(super) operator_tables: BTreeMap<Bytes, Bytes>,
     /// The restore point whose settings, indexes, feeds and tables a run has begun to create.
     pub(super) configured_at: Timestamp,
     /// The steps that remove them again, the oldest first. They would distort the keys of any other point.
@@ -38,8 +45,8 @@ pub(crate) enum Undo {
     Settings(String, Vec<Setting>),
     /// Gives a keyspace its earlier feed.
     Feed(KeyspaceId, Option<Feed>),
-    /// Drops an index.
-    Index(KeyspaceId, String),
+    /// Drops an index, unless the operator has replaced it with another one.
+    Index { name: String, shape: Shape, is_unique: bool },
     /// Deletes the key of `kv.system` that defines a table.
     Table(Bytes),
 }
@@ -50,6 +57,20 @@ fn key_beside(progress: &Key) -> Key {
 }
 
 impl Journal {
+    /// Stores the journal of a first run, in place of any that an earlier restore has failed to delete.
+    pub(super) async fn begin<S: Handle>(store: &S, progress: &Key) -> Result<(), S::Error> {
+        let at: Timestamp = catalog::timestamp(store).await?;
+        let rows: Vec<Row> =
+            keyspaces::scan(store, progress.keyspace, TABLES_PREFIX.into(), at).await?;
+        let mut journal = Self::default();
+        for Row { key, found } in rows {
+            let Value::String(definition) = found.value;
+            journal.operator_tables.insert(key.bytes, definition);
+        }
+        let value = Value::string(codec::encode(&journal));
+        store.call(Call::Write(WriteOp::Put { key: key_beside(progress), value })).await.map(drop)
+    }
+
     /// Returns an empty journal if there is none, as after a run of 0.5.0.
     pub(super) async fn read<S: Handle>(store: &S, fence: &Fence) -> Result<Self, S::Error> {
         let get = Call::Get { key: key_beside(&fence.key) };
@@ -90,7 +111,13 @@ impl Undo {
                 catalog::change(store, KeyspaceChange::Alter(name, settings)).await
             }
             Self::Feed(keyspace, feed) => kv_watch::set_feed(store, keyspace, feed).await,
-            Self::Index(keyspace, name) => {
+            Self::Index { name, shape, is_unique } => {
+                let keyspace: KeyspaceId = shape.prefix.keyspace;
+                let schema = kv_index::schema(store).await?.schema;
+                let found = schema.named(keyspace, &name);
+                if !found.is_ok_and(|index| *index.shape == shape && index.is_unique == is_unique) {
+                    return Ok(());
+                }
                 kv_index::drop(store, keyspace, &name).await.map(|()| true)
             }
             Self::Table(bytes) => {

@@ -3,14 +3,17 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
+use kv_router::Call;
 use kv_sql::keyspaces::defined_by;
-use kv_task::{Handle, catalog};
+use kv_task::{Handle, answer, catalog};
 use kv_types::etcd::Entry;
 use kv_types::id::{KeyspaceId, Timestamp};
+use kv_types::keyspace::DEFAULT_NAME;
 use kv_types::lease;
-use kv_types::op::{Key, KeyRange};
+use kv_types::op::{Key, KeyRange, Value};
 
 use super::Step;
+use super::journal::Journal;
 use super::patches::Patches;
 use crate::clocks::time_ahead_of_cluster;
 use crate::cluster::Cluster;
@@ -38,6 +41,8 @@ pub(super) struct Loader<'a, S> {
     pub(super) overwrites_at_ms: Option<u64>,
     /// The etcd keyspace of the file.
     pub(super) etcd: Option<KeyspaceId>,
+    /// The keyspaces of the restore that the file lacks.
+    pub(super) awaited: BTreeSet<String>,
     /// The time by which records have expired, if the cluster would not notice that itself.
     now_ms: Option<u64>,
 }
@@ -60,6 +65,7 @@ impl<'a, S: Handle> Loader<'a, S> {
             round: None,
             overwrites_at_ms: None,
             etcd: None,
+            awaited: BTreeSet::new(),
             now_ms,
         })
     }
@@ -132,11 +138,19 @@ impl<'a, S: Handle> Loader<'a, S> {
         let catalog = catalog::keyspaces(&self.cluster.store).await?.catalog;
         let is_system = catalog.named(lease::KEYSPACE).is_ok_and(|system| system.id == keyspace);
         let restored: Vec<KeyspaceId> = self.ids.values().copied().collect();
+        let awaited: BTreeSet<String> = self.awaited.clone();
+        let operator_tables: BTreeSet<Bytes> =
+            if is_system { self.operator_tables(keyspace).await? } else { BTreeSet::new() };
         // The target may have other keyspaces, with tables of their own.
-        let is_foreign = |(name, _): (&str, &str)| {
-            catalog.named(name).is_ok_and(|home| !restored.contains(&home.id))
+        let is_foreign = |name: &str| {
+            !awaited.contains(name)
+                && catalog.named(name).is_ok_and(|home| !restored.contains(&home.id))
         };
-        let stays = |key: &Bytes| is_local_state(key) || defined_by(key).is_some_and(is_foreign);
+        let exists = |name: &str| name == DEFAULT_NAME || catalog.named(name).is_ok();
+        let stays = |key: &Bytes| match defined_by(key) {
+            Some((home, _)) => is_foreign(home) || (operator_tables.contains(key) && exists(home)),
+            None => is_local_state(key),
+        };
         let mut rest: Option<KeyRange> = Some(KeyRange::from(..).within(keyspace));
         while rest.is_some() {
             let at: Timestamp = catalog::timestamp(&self.cluster.store).await?;
@@ -148,6 +162,20 @@ impl<'a, S: Handle> Loader<'a, S> {
             }
         }
         self.flush().await
+    }
+
+    /// The keys of the tables that are still as the operator has defined them before the restore.
+    async fn operator_tables(&self, system: KeyspaceId) -> Result<BTreeSet<Bytes>, S::Error> {
+        let (store, mut unchanged): (&S, BTreeSet<Bytes>) = (&self.cluster.store, BTreeSet::new());
+        let Some(fence) = &self.fence else { return Ok(unchanged) };
+        for (bytes, definition) in Journal::read(store, fence).await?.operator_tables {
+            let get = Call::Get { key: Key { keyspace: system, bytes: bytes.clone() } };
+            let found = answer::found(store.call(get).await?);
+            if found.is_some_and(|found| found.value == Value::String(definition)) {
+                unchanged.insert(bytes);
+            }
+        }
+        Ok(unchanged)
     }
 
     pub(super) async fn flush(&mut self) -> Result<(), Error<S::Error>> {

@@ -635,6 +635,7 @@ impl<'a, S: Handle> Replay<'a, S> {
             self.save(|progress| progress.targets = targets).await?;
         }
         let mut loader = Loader::new(cluster, self.fence.clone(), header.at, ids).await?;
+        loader.awaited.clone_from(&self.awaited);
         if self.overwrites {
             let options = ImportOptions::now(&cluster.store, KeyspaceId::DEFAULT).await?;
             loader.overwrites_at_ms = Some(options.now_ms);
@@ -643,9 +644,8 @@ impl<'a, S: Handle> Replay<'a, S> {
         Ok(loader)
     }
 
-    /// Purges a keyspace whose keys are outdated, unless that would needlessly delete what the operator has
-    /// added to it. `successor` is the
-    /// keyspace that has its name at the moment `at`.
+    /// Purges a keyspace whose keys are outdated, unless that would needlessly delete what the operator has added to
+    /// it. `successor` is the keyspace that has its name at the moment `at`.
     async fn retire(
         &mut self,
         catalog: Catalog,
@@ -675,7 +675,8 @@ impl<'a, S: Handle> Replay<'a, S> {
         }
     }
 
-    /// Returns whether a keyspace has settings, an index or a feed. Those of the restore itself are undone by now.
+    /// Returns whether a keyspace has settings, an index, a feed or a table of the operator. Those of the restore
+    /// itself are undone by now.
     async fn is_configured(&self, catalog: &Catalog, name: &str) -> Result<bool, S::Error> {
         let keyspace = catalog.named(name)?;
         // The settings of an eventual keyspace say what kind it is.
@@ -685,7 +686,11 @@ impl<'a, S: Handle> Replay<'a, S> {
         let schema = self.cluster.schema().await?.schema;
         let has_index: bool =
             schema.indexes().any(|index| index.shape.prefix.keyspace == keyspace.id);
-        Ok(has_index || schema.feed(keyspace.id).is_some() || !keyspace.settings().is_empty())
+        let prefix: String = keyspaces::definition_prefix(name);
+        let tables = self.journal().await?.operator_tables;
+        let has_table: bool = tables.keys().any(|key| key.starts_with(prefix.as_bytes()));
+        let has_feed: bool = schema.feed(keyspace.id).is_some();
+        Ok(has_index || has_table || has_feed || !keyspace.settings().is_empty())
     }
 
     async fn has_grants(&self, keyspace: &str) -> Result<bool, S::Error> {
@@ -766,8 +771,7 @@ impl<'a, S: Handle> Replay<'a, S> {
         } else if self.protection == Protection::SealsAndProgress {
             let system: KeyspaceId = self.cluster.system_keyspace().await?;
             let key: Key = progress_key(system, self.selection);
-            // An earlier restore may have ended just before it deleted its journal.
-            Journal::delete(store, &key).await?;
+            Journal::begin(store, &key).await?;
             let put = WriteOp::Cas {
                 key: key.clone(),
                 expect: Expect::Absent,

@@ -261,8 +261,9 @@ impl<'a, S: Handle> Restore<'a, S> {
                 steps.push(Undo::Feed(id, self.cluster.schema().await?.schema.feed(id)));
             }
         }
-        for MissingIndex { keyspace, name, .. } in &self.indexes {
-            steps.push(Undo::Index(id_of::<S>(catalog, keyspace)?, name.clone()));
+        for MissingIndex { keyspace, name, shape, is_unique } in &self.indexes {
+            let shape: Shape = moved(shape, id_of::<S>(catalog, keyspace)?);
+            steps.push(Undo::Index { name: name.clone(), shape, is_unique: *is_unique });
         }
         Ok(steps)
     }

@@ -109,6 +109,15 @@ impl Tables {
         refuse(what, "Drop it first.")
     }
 
+    /// Checks all keyspaces, unless the definitions were loaded with the keys of `kv.system`.
+    pub(super) async fn check_unless_loaded<S: Handle>(
+        &self,
+        store: &S,
+        catalog: &Catalog,
+    ) -> Result<(), Error<S::Error>> {
+        if self.has_system { Ok(()) } else { self.check(store, catalog, &BTreeSet::new()).await }
+    }
+
     /// What the cluster has in the keyspaces whose tables are restored.
     async fn existing<S: Handle>(
         &self,

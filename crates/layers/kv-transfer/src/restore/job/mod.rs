@@ -211,6 +211,9 @@ impl<'a, S: Handle> Job<'a, S> {
         if let Some(tables) = self.tables.take() {
             restore.tables = tables;
         }
+        // Likewise, any table that still differs is the operator's.
+        let catalog = catalog::keyspaces(&self.cluster.store).await?.catalog;
+        restore.tables.check_unless_loaded(&self.cluster.store, &catalog).await?;
         self.outcome.table_count = restore.table_count();
         self.replay.configure(&restore, header).await?;
         if self.is_continuous && self.request.mode == Mode::Restore {

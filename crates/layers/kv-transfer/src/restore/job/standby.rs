@@ -138,7 +138,8 @@ impl<S: Handle> Job<'_, S> {
     pub(super) fn warn_of_lost_grants(&mut self) {
         for name in std::mem::take(&mut self.replay.lost_grants) {
             self.warn(&format!(
-                "keyspace '{name}' was purged with its grants and indexes, because the source dropped it or reused its name"
+                "keyspace '{name}' was purged with its grants and indexes, because the source dropped it or \
+                 reused its name"
             ));
         }
     }
