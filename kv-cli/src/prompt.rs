@@ -36,7 +36,7 @@ pub(crate) struct Prompt<H: Helper = Words> {
     editor: Editor<H, FileHistory>,
     /// The file that keeps lines between sessions, if there is one.
     history: Option<PathBuf>,
-    /// True if the last line may have asked for a password, which the next one then is if both were pasted.
+    /// True from a line that may have asked for a password until the next command. A paste may go on with it.
     may_expect_password: bool,
 }
 
@@ -61,14 +61,18 @@ impl<H: Helper> Prompt<H> {
         self.editor.set_helper(Some(helper));
     }
 
-    /// The next line that is typed.
-    pub(crate) fn read(&mut self, prompt: &str) -> Result<String, ReadlineError> {
+    /// The next line that is typed. `is_command` tells a line from a stray password.
+    pub(crate) fn read(
+        &mut self,
+        prompt: &str,
+        is_command: fn(&str) -> bool,
+    ) -> Result<String, ReadlineError> {
         let line = self.editor.readline(prompt)?;
-        let has_secret: bool = may_have_secret(&line);
-        if !has_secret && !self.may_expect_password {
+        self.may_expect_password =
+            may_have_secret(&line) || (self.may_expect_password && !is_command(&line));
+        if !self.may_expect_password {
             self.editor.add_history_entry(&line)?;
         }
-        self.may_expect_password = has_secret;
         // At once, so that neither a crash nor another session loses it.
         if let Some(path) = &self.history
             && let Err(error) = self.editor.append_history(path)
@@ -84,6 +88,7 @@ impl<H: Helper> Prompt<H> {
         let history: FileHistory = std::mem::take(self.editor.history_mut());
         self.editor = Editor::with_history(config()?, history)?;
         self.set_helper(helper);
+        self.may_expect_password = true;
         // A long paste, or one over a network, arrives in parts.
         loop {
             std::thread::sleep(PASTE_PAUSE_MAX);
@@ -124,13 +129,11 @@ fn may_have_secret(typed: &str) -> bool {
     typed.lines().any(is_risky) || typed.contains(kv_client::access::Credentials::TOKEN_PREFIX)
 }
 
-/// Returns whether a text ends inside quotes. A tab there is part of a pasted value, and no request for completion.
-pub(crate) fn is_in_quotes(text: &str) -> bool {
-    let next = |open: Option<char>, character: char| match open {
-        None => Some(character).filter(|_| matches!(character, '\'' | '"')),
-        Some(quote) => Some(quote).filter(|quote| *quote != character),
-    };
-    text.chars().fold(None, next).is_some()
+/// Returns whether a line begins with a command of `kv`.
+pub(crate) fn is_command(line: &str) -> bool {
+    let commands: Command = Words::new().commands;
+    let first: Option<&str> = line.split_whitespace().find(|word| *word != "kv");
+    first.is_some_and(|word| commands.find_subcommand(word).is_some())
 }
 
 fn history_file() -> Option<PathBuf> {
@@ -216,7 +219,8 @@ impl Completer for Words {
         if matches!(last, Some("--file" | "import" | "export")) && !begun.starts_with('-') {
             return self.files.complete(line, at, context);
         }
-        if is_in_quotes(typed) {
+        // Inside quotes, a tab is part of a pasted value.
+        if crate::words::split(typed).is_err() {
             return Ok((at, vec![Pair { replacement: "\t".into(), display: String::new() }]));
         }
         let pair = |word: String| Pair { replacement: format!("{word} "), display: word };

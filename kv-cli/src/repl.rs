@@ -75,7 +75,7 @@ fn talk(session: &mut Session) -> ExitCode {
     let mut block = Block::None;
     loop {
         let text = if matches!(block, Block::None) { "> " } else { " (transaction)> " };
-        let typed = prompt.read(&format!("{}{text}", session.name));
+        let typed = prompt.read(&format!("{}{text}", session.name), prompt::is_command);
         let ran = typed.and_then(|typed| {
             let ran: Ran = run_typed(session, &mut block, &typed);
             if ran.is_failure() {

@@ -189,18 +189,22 @@ fn lines_that_arrive_together_without_bracketed_paste_run_up_to_a_mistake() {
     terminal.see("kv> ");
     // More than the terminal holds at a time.
     let rest = "put c 3\r".repeat(2_000);
-    terminal.press(&format!("put a 'x\ty'\rput b 2\ruser list\rhunter2\r{rest}"));
+    terminal.press(&format!("put a \"x\\\"\ty\"\rput b 2\ruser list\rhunter2\r{rest}"));
+    terminal.see("error");
+    terminal.see("kv> ");
+    // A part of the paste that was held up.
+    terminal.press("hunter2\r");
     terminal.see("error");
     terminal.see("kv> ");
     terminal.leave();
-    cluster.check_values(&[("a", Some("x\ty")), ("b", Some("2")), ("c", None)]);
+    cluster.check_values(&[("a", Some("x\"\ty")), ("b", Some("2")), ("c", None)]);
     let history = fs::read_to_string(home.join(".kv_history")).unwrap();
     assert!(history.ends_with("put b 2\nexit\n"), "{history}");
 
     let mut terminal = Terminal::run("sql", &cluster, &home);
     terminal.see("sql> ");
     terminal.press(
-        "select 1;\rselect 'sec' ||\r\t'ond' || length('a\tb');\rselect * from missing;\rcreate table t (a text);\r",
+        "select 1;\rselect 'sec' ||\r\t'ond' /* it's */ || length('a\tb');\rselect * from missing;\rcreate table t (a text);\r",
     );
     terminal.see("second3");
     terminal.see("there is no table");

@@ -15,7 +15,7 @@ use rustyline::{Context, Helper};
 use super::Runner;
 use crate::exit::ExitCode;
 use crate::failure::Failure;
-use crate::prompt::{Prompt, greet, is_in_quotes};
+use crate::prompt::{Prompt, greet};
 
 /// The time for which the prompt waits for the names that it completes.
 const TABLES_TIME_LIMIT: Duration = Duration::from_millis(500);
@@ -39,13 +39,14 @@ pub(super) fn run(mut runner: Runner<'_>, out: &mut dyn Write) -> Result<ExitCod
         if let Ok(tables) = runner.session.client.with_deadline(TABLES_TIME_LIMIT).sql().tables() {
             prompt.set_helper(Names(tables));
         }
-        let text: String =
-            match prompt.read(if runner.sql.is_in_transaction() { "sql*> " } else { "sql> " }) {
-                Ok(text) => text,
-                Err(ReadlineError::Interrupted) => continue,
-                Err(ReadlineError::Eof) => break,
-                Err(error) => return Err(unusable(error)),
-            };
+        let text: String = match prompt
+            .read(if runner.sql.is_in_transaction() { "sql*> " } else { "sql> " }, |_| true)
+        {
+            Ok(text) => text,
+            Err(ReadlineError::Interrupted) => continue,
+            Err(ReadlineError::Eof) => break,
+            Err(error) => return Err(unusable(error)),
+        };
         runner.sql.interruption().store(false, Ordering::Relaxed);
         match own_command(&text) {
             Some("help") => writeln!(out, "{HELP}")?,
@@ -83,7 +84,8 @@ impl Completer for Names {
     ) -> Result<(usize, Vec<String>), ReadlineError> {
         let is_indentation: bool =
             line[..at].rsplit('\n').next().is_some_and(|start| start.trim().is_empty());
-        if is_indentation || is_in_quotes(&line[..at]) {
+        let is_in_quotes: bool = !is_complete(&format!("{}\n;", &line[..at]));
+        if is_indentation || is_in_quotes {
             return Ok((at, vec!["\t".into()]));
         }
         let (before, begun): (&str, &str) =
