@@ -194,7 +194,9 @@ fn account(
         ));
     }
     if identity.repair.is_some() {
-        lines.push("- This node was being rebuilt. Shards that it had not rebuilt yet are as of its corruption.".into());
+        lines.push(
+            "- This node was being rebuilt. The remaining shards are as of its corruption.".into(),
+        );
     }
     let (keys, others): (Vec<&Loss>, Vec<&Loss>) =
         salvage.losses.iter().partition(|loss| matches!(loss, Loss::Key(_)));

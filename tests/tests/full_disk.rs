@@ -65,12 +65,12 @@ fn assert_recovers(prepare: &str, write: fn(&Client, u64) -> Result<(), ClientEr
     let cluster = Cluster::builder(1).small_disks().options(&options).start();
     let run = |lines: &str| {
         for line in lines.lines() {
-            cluster.kv(line).env("KV_KEYSPACE", "data").succeeds();
+            cluster.kv(line).line("--timeout 60").env("KV_KEYSPACE", "data").succeeds();
         }
     };
     cluster.kv("keyspace create data").succeeds();
     run(prepare);
-    let client = cluster.client().keyspace("data").unwrap();
+    let client = cluster.client().keyspace("data").unwrap().with_deadline(Duration::from_secs(60));
     let (count, error) =
         (0..10_000).find_map(|number| Some((number, write(&client, number).err()?))).unwrap();
     assert_matches!(

@@ -148,7 +148,10 @@ fn the_disk_gives_a_removed_collection_back_without_further_writes() {
         let tables = files.filter(|file| file.path().extension().is_some_and(|it| it == "kvt"));
         tables.filter_map(|file| Some(file.metadata().ok()?.len())).sum()
     };
-    let page = vec![Bytes::from(vec![7; 10_000]); 100];
+    // Values that do not compress.
+    let mut rng = kv_types::rng::Rng::fork(1, "values");
+    let value = |_| Bytes::from_iter((0..1_250).flat_map(|_| rng.next_u64().to_le_bytes()));
+    let page: Vec<Bytes> = (0..100).map(value).collect();
     (0..80).for_each(|_| _ = client.list("k").push_back(page.clone()).unwrap());
     client.list("kept").push_back(page.clone()).unwrap();
     wait::until("the list is flushed", || (table_bytes() > 40 << 20).then_some(()));

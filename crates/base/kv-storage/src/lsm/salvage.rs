@@ -1,7 +1,7 @@
 //! Making a corrupt tree readable, by rewriting its tables in place.
 //!
-//! The tree must be closed, and must be a copy: a crash in between loses tables, and [`drop_corrupt_blocks`] uncovers the
-//! older versions that the dropped entries have hidden.
+//! The tree must be closed, and must be a copy: a crash in between loses tables, and [`drop_corrupt_blocks`] uncovers
+//! the older versions that the dropped entries have hidden.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

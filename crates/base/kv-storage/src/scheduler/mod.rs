@@ -4,8 +4,8 @@
 //!
 //! - [`LogQueue`] groups appends into writes that share a sync, and decides what may overtake a write that has found no
 //!   room.
-//! - [`ReadQueue`] puts off the reads of clients that would have to wait for memory or for the disk, so that other reads
-//!   and applies go on.
+//! - [`ReadQueue`] puts off the reads of clients that would have to wait for memory or for the disk, so that other
+//!   reads and applies go on.
 //!
 //! **What this leaves out:** the pauses between the steps of background work, which each driver times itself.
 

@@ -111,7 +111,7 @@ impl Datum {
     pub fn node_keys(&self, keyspace: KeyspaceId) -> impl DoubleEndedIterator<Item = Key> {
         let count: u64 = match self {
             Self::Record(record) if record.generation > 0 => record.last_node + 1,
-            _ => 0,
+            Self::String(_) | Self::Record(_) => 0,
         };
         (0..count).map(move |node| self.node_key(keyspace, node))
     }
