@@ -520,7 +520,7 @@ fn a_reload_keeps_the_operators_tables_and_none_of_a_later_point() {
 
 #[test]
 #[ignore = "slow"]
-fn a_resumed_restore_does_not_replace_an_index_of_the_operator() {
+fn a_resumed_restore_does_not_replace_an_index_or_table_of_the_operator() {
     let ((source, backups), target) = (continuous_source(), small());
     fill(&source);
     script(
@@ -530,6 +530,9 @@ fn a_resumed_restore_does_not_replace_an_index_of_the_operator() {
     let first = await_restore_point(&source);
     script(&source, "put later v\n");
     let second = await_restore_point(&source);
+    source.kv("sql").arg("CREATE TABLE t (theirs TEXT)").succeeds();
+    let third = await_restore_point(&source);
+    target.kv("sql").arg("CREATE TABLE t (mine TEXT)").succeeds();
     let restore = |at| target.kv(&format!("--timeout 60 restore --at {at}")).arg(backups.path());
     let mut interrupted =
         Process::start_with_output(restore(first).into_command(), &target.path("first.log"));
@@ -538,6 +541,7 @@ fn a_resumed_restore_does_not_replace_an_index_of_the_operator() {
     interrupted.kill();
     script(&target, "index drop i\nindex create i --prefix mine --field n:text\n");
 
+    restore(third).arg("--resume").exits(2).says("table 't' in keyspace 'default' differs");
     restore(second).arg("--resume").exits(4).says("index 'i' in keyspace 'default' differs");
     assert!(indexes().contains("mine"));
 }

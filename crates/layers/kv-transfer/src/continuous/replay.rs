@@ -362,6 +362,11 @@ impl<'a, S: Handle> Replay<'a, S> {
         }
     }
 
+    /// The definitions of the tables that the target had before the first run.
+    pub(crate) async fn operator_tables(&self) -> Result<BTreeMap<Bytes, Bytes>, S::Error> {
+        Ok(self.journal().await?.operator_tables)
+    }
+
     /// Does nothing if this restore keeps no record, because no later run continues it then.
     async fn edit_journal(&self, edit: impl FnOnce(&mut Journal)) -> Result<(), Error<S::Error>> {
         let Some(fence) = &self.fence else { return Ok(()) };
@@ -687,7 +692,7 @@ impl<'a, S: Handle> Replay<'a, S> {
         let has_index: bool =
             schema.indexes().any(|index| index.shape.prefix.keyspace == keyspace.id);
         let prefix: String = keyspaces::definition_prefix(name);
-        let tables = self.journal().await?.operator_tables;
+        let tables: BTreeMap<Bytes, Bytes> = self.operator_tables().await?;
         let has_table: bool = tables.keys().any(|key| key.starts_with(prefix.as_bytes()));
         let has_feed: bool = schema.feed(keyspace.id).is_some();
         Ok(has_index || has_table || has_feed || !keyspace.settings().is_empty())

@@ -26,6 +26,15 @@ fn table<'a>(all: &'a Definitions, key: &Bytes) -> Result<Table, &'a Bytes> {
     stored_table(value, all.contains_key(&marker_of(key))).ok_or(value)
 }
 
+fn refuse_different<E>(key: &Bytes) -> Result<(), Error<E>> {
+    let (keyspace, table) = defined_by(key).unwrap_or_default();
+    let what = format!(
+        "table '{}' in keyspace '{keyspace}' differs from the one in the backup",
+        table.escape_debug()
+    );
+    refuse(what, "Drop it first.")
+}
+
 pub(crate) struct Tables {
     /// The id of `kv.system` in the backup.
     system: Option<KeyspaceId>,
@@ -35,6 +44,8 @@ pub(crate) struct Tables {
     names: BTreeMap<String, String>,
     /// By their keys in the target cluster.
     pub(super) definitions: Definitions,
+    /// The different tables with these names in the keyspaces of an earlier run, which may have created them.
+    pub(super) replaced: Definitions,
 }
 
 impl Tables {
@@ -52,6 +63,7 @@ impl Tables {
             has_system,
             names: header.keyspaces.iter().filter_map(names).collect(),
             definitions: BTreeMap::new(),
+            replaced: BTreeMap::new(),
         }
     }
 
@@ -89,29 +101,36 @@ impl Tables {
 
     /// Checks that the cluster has no different tables with their names, outside of the `owned` keyspaces.
     pub(super) async fn check<S: Handle>(
-        &self,
+        &mut self,
         store: &S,
         catalog: &Catalog,
         owned: &BTreeSet<String>,
     ) -> Result<(), Error<S::Error>> {
-        let mut existing: Definitions = self.existing(store, catalog).await?;
-        existing
-            .retain(|key, _| defined_by(key).is_none_or(|(keyspace, _)| !owned.contains(keyspace)));
+        let existing: Definitions = self.existing(store, catalog).await?;
         let differs = |key: &&Bytes| {
             existing.contains_key(*key) && table(&existing, key) != table(&self.definitions, key)
         };
-        let Some(key) = self.definitions.keys().find(differs) else { return Ok(()) };
-        let (keyspace, table) = defined_by(key).unwrap_or_default();
-        let what = format!(
-            "table '{}' in keyspace '{keyspace}' differs from the one in the backup",
-            table.escape_debug()
-        );
-        refuse(what, "Drop it first.")
+        let mut replaced = Definitions::new();
+        for key in self.definitions.keys().filter(differs) {
+            if defined_by(key).is_none_or(|(keyspace, _)| !owned.contains(keyspace)) {
+                return refuse_different(key);
+            }
+            replaced.insert(key.clone(), existing[key].clone());
+        }
+        self.replaced = replaced;
+        Ok(())
+    }
+
+    /// Checks that none of the tables to replace is one of these, which the operator has defined.
+    pub(super) fn check_spares<E>(&self, operator_tables: &Definitions) -> Result<(), Error<E>> {
+        let found =
+            self.replaced.iter().find(|(key, value)| operator_tables.get(*key) == Some(value));
+        found.map_or(Ok(()), |(key, _)| refuse_different(key))
     }
 
     /// Checks all keyspaces, unless the definitions were loaded with the keys of `kv.system`.
     pub(super) async fn check_unless_loaded<S: Handle>(
-        &self,
+        &mut self,
         store: &S,
         catalog: &Catalog,
     ) -> Result<(), Error<S::Error>> {

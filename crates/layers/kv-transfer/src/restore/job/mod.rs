@@ -399,6 +399,9 @@ impl<'a, S: Handle> Job<'a, S> {
             self.outcome.key_count = Some(restore.key_count - restore.expired_count);
             self.outcome.expired_count = restore.expired_count;
         }
+        if !restore.tables.replaced.is_empty() {
+            restore.tables.check_spares(&self.replay.operator_tables().await?)?;
+        }
         // Write access is enough to restore the keys of the default keyspace, but not to define its tables.
         if !self.may_define_default_tables
             && self.plan.named().is_empty()
