@@ -59,7 +59,8 @@ fn noise(seed: u64) -> Vec<u8> {
     (0..12_500).flat_map(|_| rng.next_u64().to_le_bytes()).collect()
 }
 
-/// Runs `prepare`, writes until the disk of a single node is full, runs `free`, and expects room for a third as much.
+/// Runs `prepare`, writes until the disk of a single node is full, and runs `free`. With a short retention period,
+/// there must be room for a third as much again.
 fn assert_recovers(prepare: &str, write: fn(&Client, u64) -> Result<(), ClientError>, free: &str) {
     let options = ["--memory", "512MiB", "--retention", "1"];
     let cluster = Cluster::builder(1).small_disks().options(&options).start();
@@ -68,7 +69,7 @@ fn assert_recovers(prepare: &str, write: fn(&Client, u64) -> Result<(), ClientEr
             cluster.kv(line).line("--timeout 60").env("KV_KEYSPACE", "data").succeeds();
         }
     };
-    cluster.kv("keyspace create data").succeeds();
+    cluster.kv("keyspace create data --retention 1h").succeeds();
     run(prepare);
     let client = cluster.client().keyspace("data").unwrap().with_deadline(Duration::from_secs(60));
     let (count, error) =
@@ -78,6 +79,7 @@ fn assert_recovers(prepare: &str, write: fn(&Client, u64) -> Result<(), ClientEr
         ClientError::Call { call: CallError::Refused(Refusal::NoSpace { .. }), .. }
     );
     run(free);
+    run("keyspace alter data --retention 1s");
     for number in 0..count / 3 {
         wait::until("a write", || client.put(format!("new-{number}"), noise(number)).ok());
     }
@@ -96,8 +98,7 @@ fn a_disk_that_inserts_have_filled_recovers_after_deletes() {
 fn a_disk_that_overwrites_have_filled_recovers_with_a_shorter_retention() {
     let overwrite =
         |client: &Client, number| client.put(format!("k{}", number % 20), noise(number)).map(drop);
-    let alter = |retention| format!("keyspace alter data --retention {retention}");
-    assert_recovers(&alter("1h"), overwrite, &alter("1s"));
+    assert_recovers("", overwrite, "");
 }
 
 #[test]
@@ -112,7 +113,8 @@ fn a_disk_that_a_collection_has_filled_recovers_after_its_delete() {
 fn a_disk_that_a_feed_has_filled_recovers_without_it() {
     let overwrite =
         |client: &Client, number| client.put(format!("k{}", number % 20), noise(number)).map(drop);
-    assert_recovers("feed on --retention 1h", overwrite, "feed off");
+    let prepare = "keyspace alter data --retention 1s\nfeed on --retention 1h";
+    assert_recovers(prepare, overwrite, "feed off");
 }
 
 #[test]
