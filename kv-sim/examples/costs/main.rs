@@ -4,7 +4,9 @@
 //! - `rounds DIR` prints the [round trips](rounds) of operations.
 //! - `growth DIR` runs [commands on little and on much data](growth), whose instructions valgrind counts.
 //! - `frames NODES DIR` prints the [frames](frames) of a large cluster.
+//! - `amplification` prints the [bytes that the LSM tree writes and stores](amplification).
 
+mod amplification;
 mod cluster;
 mod frames;
 mod growth;
@@ -81,8 +83,9 @@ fn main() -> anyhow::Result<()> {
         ["rounds", dir] => rounds::count(Path::new(dir)),
         ["growth", dir] => growth::count(Path::new(dir)),
         ["frames", node_count, dir] => frames::count(node_count.parse()?, Path::new(dir)),
+        ["amplification"] => amplification::count(),
         _ => bail!(
-            "usage: costs put|get|batch COUNT DIR, rounds DIR, growth DIR, or frames NODES DIR"
+            "usage: costs put|get|batch COUNT DIR, rounds DIR, growth DIR, frames NODES DIR, or amplification"
         ),
     }
 }
