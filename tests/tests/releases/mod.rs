@@ -4,6 +4,7 @@
 mod binaries;
 mod crashed;
 mod data;
+mod downgrade;
 mod large_strings;
 mod log;
 #[allow(clippy::all, reason = "it stays as it was written")]
