@@ -204,7 +204,8 @@ fn lines_that_arrive_together_without_bracketed_paste_run_up_to_a_mistake() {
     let mut terminal = Terminal::run("sql", &cluster, &home);
     terminal.see("sql> ");
     terminal.press(
-        "select 1;\rselect 'sec' ||\r\t'ond' /* it's */ || length('a\tb');\rselect * from missing;\rcreate table t (a text);\r",
+        "select 1;\rselect 'sec' ||\r\t'ond' /* it's */ || length('a\tb');\r\
+         select * from missing;\rcreate table t (a text);\r",
     );
     terminal.see("second3");
     terminal.see("there is no table");
