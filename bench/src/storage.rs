@@ -1,4 +1,4 @@
-//! The storage engine beside its peers: keys of 16 bytes in random order, values of 100.
+//! The storage engine beside its peers: keys of 16 bytes in random order, values of 100, or 1,000 if sustained.
 //!
 //! Every engine runs in a process of its own, in an empty directory, with the same memory for
 //! blocks and memtables, ten bits of bloom filter for each key, and no compression. Rounds are
@@ -16,9 +16,12 @@ use crate::engines::{self, Engine, Key, Sizes};
 use crate::machine::{self, Probe};
 use crate::stats::{mix, with_spread};
 
-const VALUE_BYTES: usize = 100;
-const USER_BYTES: u64 = 16 + VALUE_BYTES as u64;
+const KEY_BYTES: u64 = 16;
 const BATCH: u64 = 64;
+/// The memory of the tree in a node with `--memory 512MiB`.
+const SUSTAINED_SIZES: Sizes = Sizes { cache_bytes: 32 << 20, memtable_bytes: 16 << 20 };
+/// Enough for a rate, even if each one reads from the disk.
+const SUSTAINED_GET_COUNT: u64 = 50_000;
 
 /// What to compare.
 #[derive(clap::Args)]
@@ -29,6 +32,9 @@ pub struct Args {
     /// Count of keys.
     #[arg(long)]
     keys: Option<u64>,
+    /// Only load and get, with values of 1,000 bytes, in the memory of the smallest node.
+    #[arg(long)]
+    sustained: bool,
     /// How often every engine runs: 3 times by default, once if quick.
     #[arg(long)]
     rounds: Option<usize>,
@@ -49,6 +55,8 @@ pub struct OneArgs {
     dir: PathBuf,
     #[arg(long)]
     keys: u64,
+    #[arg(long)]
+    sustained: bool,
     /// Only these phases.
     #[arg(long, value_delimiter = ',')]
     phases: Vec<String>,
@@ -96,19 +104,33 @@ pub fn compare(args: &Args) -> Result<()> {
     for round in 0..rounds {
         for engine in &chosen {
             eprintln!("round {} of {}: {engine}", round + 1, rounds);
-            for (metric, value) in run_child(engine, &dir, keys)? {
+            for (metric, value) in run_child(engine, &dir, keys, args.sustained)? {
                 found.entry((engine.clone(), metric)).or_default().push(value);
             }
         }
     }
-    print_table(&chosen, &found, keys, rounds);
+    let value_bytes: usize = value_bytes(args.sustained);
+    println!(
+        "{keys} keys of {KEY_BYTES} bytes, values of {value_bytes}, medians of {rounds} rounds.\n"
+    );
+    print_table(&chosen, &found);
     Ok(())
 }
 
-fn run_child(engine: &str, dir: &Path, keys: u64) -> Result<Vec<(String, f64)>> {
+fn value_bytes(is_sustained: bool) -> usize {
+    if is_sustained { 1_000 } else { 100 }
+}
+
+fn run_child(
+    engine: &str,
+    dir: &Path,
+    keys: u64,
+    is_sustained: bool,
+) -> Result<Vec<(String, f64)>> {
     let output = Command::new(std::env::current_exe()?)
         .args(["storage-one", "--engine", engine, "--keys", &keys.to_string(), "--dir"])
         .arg(dir.join(engine))
+        .args(is_sustained.then_some("--sustained"))
         .stderr(Stdio::inherit())
         .output()?;
     ensure!(output.status.success(), "{engine} failed: {}", output.status);
@@ -120,13 +142,7 @@ fn run_child(engine: &str, dir: &Path, keys: u64) -> Result<Vec<(String, f64)>> 
     lines.lines().map(parse).collect()
 }
 
-fn print_table(
-    engines: &[String],
-    found: &BTreeMap<(String, String), Vec<f64>>,
-    keys: u64,
-    rounds: usize,
-) {
-    println!("{keys} keys of 16 bytes, values of {VALUE_BYTES}, medians of {rounds} rounds.\n");
+fn print_table(engines: &[String], found: &BTreeMap<(String, String), Vec<f64>>) {
     println!("| measured | {} |", engines.join(" | "));
     println!("| --- |{}", " ---: |".repeat(engines.len()));
     for (metric, heading, digits) in METRICS {
@@ -135,7 +151,9 @@ fn print_table(
             None => "-".to_owned(),
         };
         let cells: Vec<_> = engines.iter().map(cell).collect();
-        println!("| {heading} | {} |", cells.join(" | "));
+        if cells.iter().any(|cell| cell != "-") {
+            println!("| {heading} | {} |", cells.join(" | "));
+        }
     }
 }
 
@@ -158,12 +176,17 @@ struct Run {
     engine: Box<dyn Engine>,
     dir: PathBuf,
     keys: u64,
+    value_bytes: usize,
     /// Incompressible bytes that values are cut from.
     pool: Vec<u8>,
     random: u64,
 }
 
 impl Run {
+    fn data_bytes(&self) -> f64 {
+        (self.keys * (KEY_BYTES + self.value_bytes as u64)) as f64
+    }
+
     fn below(&mut self, bound: u64) -> u64 {
         self.random = mix(self.random);
         ((u128::from(self.random) * u128::from(bound)) >> 64) as u64
@@ -182,8 +205,8 @@ impl Run {
             let size = BATCH.min(count - done);
             let picks: Vec<_> = (done..done + size).map(|at| (number(self, at), at)).collect();
             let values = picks.iter().map(|(number, at)| {
-                let from = mix(number ^ (at << 32)) as usize % (self.pool.len() - VALUE_BYTES);
-                (key(*number), &self.pool[from..from + VALUE_BYTES])
+                let from = mix(number ^ (at << 32)) as usize % (self.pool.len() - self.value_bytes);
+                (key(*number), &self.pool[from..from + self.value_bytes])
             });
             let batch: Vec<_> = values.collect();
             let start = Instant::now();
@@ -203,18 +226,17 @@ impl Run {
             tell("load_pause", pauses(&times, &probe.stop()).longest_ms);
             self.engine.settle()?;
             let written = machine::bytes_written() - written;
-            tell("load_amplification", written as f64 / (self.keys * USER_BYTES) as f64);
+            tell("load_amplification", written as f64 / self.data_bytes());
         }
         Ok(())
     }
 
-    fn gets(&mut self) -> Result<()> {
-        let count = self.keys / 4;
+    fn gets(&mut self, count: u64) -> Result<()> {
         for pass in ["get_warm", "get_hit"] {
             let start = Instant::now();
             for _ in 0..count {
                 let key = key(self.below(self.keys));
-                ensure!(self.engine.get(&key)? == Some(VALUE_BYTES), "a key is missing");
+                ensure!(self.engine.get(&key)? == Some(self.value_bytes), "a key is missing");
             }
             tell(pass, rate(count, start));
         }
@@ -248,7 +270,7 @@ impl Run {
         tell("left_out", pauses.left_out as f64);
         self.engine.settle()?;
         let written = machine::bytes_written() - written;
-        tell("overwrite_amplification", written as f64 / (self.keys * USER_BYTES) as f64);
+        tell("overwrite_amplification", written as f64 / self.data_bytes());
         Ok(())
     }
 
@@ -259,15 +281,20 @@ impl Run {
         let log_bytes: u64 =
             logs.filter_map(|entry| entry.metadata().ok()).map(|metadata| metadata.len()).sum();
         let all = machine::disk_bytes(&self.dir);
-        all.saturating_sub(log_bytes) as f64 / (self.keys * USER_BYTES) as f64
+        all.saturating_sub(log_bytes) as f64 / self.data_bytes()
     }
 }
 
 /// Runs the phases of one engine and prints what was measured, a line each.
 pub fn run_one(args: &OneArgs) -> Result<()> {
-    let data = args.keys * USER_BYTES;
+    let value_bytes: usize = value_bytes(args.sustained);
+    let data = args.keys * (KEY_BYTES + value_bytes as u64);
     let memtable_bytes = ((64 << 20) * args.keys / 2_000_000).max(1 << 20);
-    let sizes = Sizes { cache_bytes: data / 10, memtable_bytes };
+    let sizes = if args.sustained {
+        SUSTAINED_SIZES
+    } else {
+        Sizes { cache_bytes: data / 10, memtable_bytes }
+    };
     tell("memory_budget", mib(sizes.cache_bytes + 2 * memtable_bytes));
     let wants = |phase: &str| args.phases.is_empty() || args.phases.iter().any(|p| p == phase);
     let pool: Vec<u8> = (0..1 << 17).flat_map(|at: u64| mix(at).to_le_bytes()).collect();
@@ -275,7 +302,7 @@ pub fn run_one(args: &OneArgs) -> Result<()> {
         let _ = fs::remove_dir_all(&dir);
         fs::create_dir_all(&dir)?;
         let engine = engines::open(&args.engine, &dir, sizes)?;
-        Ok(Run { engine, dir, keys: args.keys, pool: pool.clone(), random: 12345 })
+        Ok(Run { engine, dir, keys: args.keys, value_bytes, pool: pool.clone(), random: 12345 })
     };
     let (before, _) = machine::memory();
     let mut run = open(args.dir.clone())?;
@@ -283,8 +310,15 @@ pub fn run_one(args: &OneArgs) -> Result<()> {
     note("load", before);
     run.engine.settle()?;
     note("settled", before);
+    if args.sustained {
+        run.gets(SUSTAINED_GET_COUNT)?;
+        tell("space_settled", run.space());
+        tell("memory_peak", mib(machine::memory().1.saturating_sub(before)));
+        drop(run);
+        return Ok(fs::remove_dir_all(&args.dir)?);
+    }
     if wants("get") {
-        run.gets()?;
+        run.gets(args.keys / 4)?;
     }
     if wants("scan") {
         run.scans()?;
