@@ -5,6 +5,7 @@
 //! The scenarios `storage/one-full-disk` and `gray/full-leader` bound how long writes pause.
 
 use std::assert_matches;
+use std::process::Command;
 use std::time::Duration;
 
 use kv_client::blocking::Client;
@@ -59,8 +60,16 @@ fn noise(seed: u64) -> Vec<u8> {
     (0..12_500).flat_map(|_| rng.next_u64().to_le_bytes()).collect()
 }
 
+/// The size of the first node's SSTables, on a disk that only its namespace sees.
+fn table_mib(cluster: &Cluster) -> Option<u64> {
+    let mut du = Command::new("du");
+    du.arg("-sm").arg(cluster.disks().path(0).join("data/tree"));
+    let output = cluster.disks().command(&du).output().unwrap();
+    String::from_utf8_lossy(&output.stdout).split_whitespace().next()?.parse().ok()
+}
+
 /// Runs `prepare`, writes until the disk of a single node is full, and runs `free`. With a short retention period,
-/// there must be room for a third as much again.
+/// the SSTables must then shrink to almost nothing, and the node must accept writes again.
 fn assert_recovers(prepare: &str, write: fn(&Client, u64) -> Result<(), ClientError>, free: &str) {
     let options = ["--memory", "512MiB", "--retention", "1"];
     let cluster = Cluster::builder(1).small_disks().options(&options).start();
@@ -80,6 +89,7 @@ fn assert_recovers(prepare: &str, write: fn(&Client, u64) -> Result<(), ClientEr
     );
     run(free);
     run("keyspace alter data --retention 1s");
+    wait::until("the space is free", || (table_mib(&cluster)? < 20).then_some(()));
     for number in 0..count / 3 {
         wait::until("a write", || client.put(format!("new-{number}"), noise(number)).ok());
     }
