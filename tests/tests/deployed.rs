@@ -331,16 +331,14 @@ fn a_lost_disk_replaces_the_member_that_last_ran_at_its_address() {
     (0..3).for_each(|at| start(&mut cluster, at));
     cluster.wait_until_ready();
     swap_directories_of_second_and_third(&mut cluster);
-    let old_version = cluster.client().map().unwrap().map.version;
     (1..3).for_each(|at| start(&mut cluster, at));
     let client = cluster.client();
     let members = || client.map().map(|view| view.map.members).unwrap_or_default();
-    // The others reach n3 before they have its new gossip record, but that record is what they pass on to n4. Only the
-    // new one can have a newer map version.
+    // n4 learns from the others where n3 ran.
     for at in [0, 2] {
         wait::until("n3 has moved", || {
             let third = cluster.status(at)?.peers.into_iter().find(|it| it.node.0 == 3)?;
-            (third.address.0 == cluster.address(1) && third.map_version > old_version).then_some(())
+            (third.address.0 == cluster.address(1)).then_some(())
         });
     }
     cluster.stop(1);

@@ -120,6 +120,11 @@ impl Gossip {
         address: Address,
         digest: &Digest,
     ) {
+        // A process that restarts early in a generation may never begin a new one, so no record would replace its old
+        // address, and this node would pass that on to joining nodes.
+        if let Some(sender) = self.members.get_mut(&from) {
+            sender.record.endpoint.value.address.clone_from(&address);
+        }
         let (mut lacks, mut wants) = (Vec::new(), Vec::new());
         for (at, told) in digest.entries.iter().enumerate() {
             let version = digest.versions.get(at).copied();

@@ -272,6 +272,26 @@ fn a_delta_that_does_not_join_on_changes_no_value() {
 }
 
 #[test]
+fn the_address_in_a_digest_replaces_that_of_an_earlier_process() {
+    let mut gossip = acquainted(2);
+    let digest = || Digest { first: NodeId(0), last: None, entries: vec![], versions: vec![] };
+    let moved = Address("10.0.0.9:7400".to_owned());
+    gossip.handle(
+        START,
+        NodeId(2),
+        GossipMessage::Digest { address: moved.clone(), digest: digest() },
+    );
+    sent(&mut gossip);
+    let address = Address("10.0.0.4:7400".to_owned());
+    gossip.handle(START, NodeId(4), GossipMessage::Digest { address, digest: digest() });
+    let Some((_, GossipMessage::Reply { update, .. })) = sent(&mut gossip).pop() else {
+        panic!("no reply to the joining node");
+    };
+    let second = update.deltas.iter().find(|delta| delta.entry.node == NodeId(2)).unwrap();
+    assert_eq!(second.endpoint().unwrap().address, moved);
+}
+
+#[test]
 fn a_tombstone_ends() {
     let mut gossip = acquainted(3);
     gossip.forget(START, NodeId(2));
