@@ -31,6 +31,7 @@ mod members;
 mod moves;
 mod nodes;
 mod output;
+mod paste;
 mod preflight;
 mod probe;
 mod profile;

@@ -5,18 +5,16 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Command, CommandFactory as _};
-use nix::sys::termios::{self, FlushArg};
 use rustyline::completion::{Completer, FilenameCompleter, Pair};
 use rustyline::error::ReadlineError;
-use rustyline::highlight::Highlighter;
-use rustyline::hint::Hinter;
 use rustyline::history::FileHistory;
 use rustyline::validate::Validator;
-use rustyline::{CompletionType, Config, Context, Editor, Helper};
+use rustyline::{CompletionType, Config, Context, Editor};
 
 use crate::args::Line;
 use crate::format::Format;
 use crate::output::say;
+use crate::paste::{self, PasteDetector};
 use crate::session::Session;
 
 /// Lines that are remembered.
@@ -28,23 +26,20 @@ const HISTORY_FILE: &str = ".kv_history";
 /// Time limit of the greeting for an answer of the cluster.
 const GREETING_TIME_LIMIT: Duration = Duration::from_secs(1);
 
-/// The longest pause within one paste.
-const PASTE_PAUSE_MAX: Duration = Duration::from_millis(100);
-
 /// An editor of lines.
-pub(crate) struct Prompt<H: Helper = Words> {
-    editor: Editor<H, FileHistory>,
+pub(crate) struct Prompt<H: Completer + Validator = Words> {
+    editor: Editor<PasteDetector<H>, FileHistory>,
     /// The file that keeps lines between sessions, if there is one.
     history: Option<PathBuf>,
     /// True from a line that may have asked for a password until the next command. A paste may go on with it.
     may_expect_password: bool,
 }
 
-impl<H: Helper> Prompt<H> {
+impl<H: Completer + Validator> Prompt<H> {
     /// Prepares the terminal, with the lines of earlier sessions. `suffix` ends the name of their file.
     pub(crate) fn open(helper: H, suffix: &str) -> Result<Self, ReadlineError> {
         let mut editor = Editor::with_config(config()?)?;
-        editor.set_helper(Some(helper));
+        editor.set_helper(Some(PasteDetector::new(helper)));
         let mut this = Self { editor, history: history_file(), may_expect_password: false };
         this.history.iter_mut().for_each(|path| path.as_mut_os_string().push(suffix));
         if let Some(path) = &this.history
@@ -58,7 +53,7 @@ impl<H: Helper> Prompt<H> {
 
     /// Changes the words that are completed.
     pub(crate) fn set_helper(&mut self, helper: H) {
-        self.editor.set_helper(Some(helper));
+        self.editor.set_helper(Some(PasteDetector::new(helper)));
     }
 
     /// The next line that is typed. `is_command` tells a line from a stray password.
@@ -82,23 +77,20 @@ impl<H: Helper> Prompt<H> {
         Ok(line)
     }
 
-    /// Drops the lines that were pasted or typed ahead. Nobody has seen the error of the line before them.
-    pub(crate) fn discard_pending(&mut self, helper: H) -> Result<(), ReadlineError> {
+    /// Stops a paste after a failed line. Whoever pasted the following lines had not seen the error.
+    pub(crate) fn stop_paste(&mut self, helper: H) -> Result<(), ReadlineError> {
+        self.may_expect_password = true;
+        if !paste::has_pending_input(&mut self.editor)? {
+            return Ok(());
+        }
         // An editor keeps what it has read beyond a line, and only a new one starts without it.
         let history: FileHistory = std::mem::take(self.editor.history_mut());
         self.editor = Editor::with_history(config()?, history)?;
         self.set_helper(helper);
-        self.may_expect_password = true;
-        // A long paste, or one over a network, arrives in parts.
-        loop {
-            std::thread::sleep(PASTE_PAUSE_MAX);
-            let has_more: bool =
-                rustix::io::ioctl_fionread(io::stdin()).map_err(io::Error::from)? > 0;
-            termios::tcflush(io::stdin(), FlushArg::TCIFLUSH).map_err(io::Error::from)?;
-            if !has_more {
-                return Ok(());
-            }
-        }
+        let has_more_input: bool = paste::discard_until_interrupt(|| {
+            say("kv: the input after the failed command is not run; press Ctrl-C to continue");
+        })?;
+        has_more_input.ok_or(ReadlineError::Eof)
     }
 
     /// Continues without the file, and reports the reason once.
@@ -228,15 +220,7 @@ impl Completer for Words {
     }
 }
 
-impl Hinter for Words {
-    type Hint = String;
-}
-
-impl Highlighter for Words {}
-
 impl Validator for Words {}
-
-impl Helper for Words {}
 
 #[cfg(test)]
 mod tests {

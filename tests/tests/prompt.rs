@@ -12,11 +12,15 @@ use std::path::Path;
 use std::process::{Child, ChildStdin, Command, Stdio};
 use std::sync::{Arc, Mutex};
 use std::thread;
+use std::time::Duration;
 
 use kv_tests::cluster::Cluster;
 use kv_tests::run::Run;
 use kv_tests::{build, ports, wait};
 use serde_json::Value as Json;
+
+/// Longer than any pause that the prompt expects within a paste.
+const PAUSE: Duration = Duration::from_millis(500);
 
 /// A prompt in a terminal.
 pub(crate) struct Terminal {
@@ -84,6 +88,20 @@ impl Terminal {
         self.keyboard.flush().unwrap();
     }
 
+    /// Types `text` and then Tab, after a pause that tells typing from pasting.
+    fn complete(&mut self, text: &str) {
+        self.press(text);
+        self.see(text);
+        thread::sleep(PAUSE);
+        self.press("\t");
+    }
+
+    /// Continues after a paste with a failed line.
+    fn acknowledge(&mut self) {
+        self.see("press Ctrl-C");
+        self.press("\x03");
+    }
+
     pub(crate) fn leave(mut self) {
         self.press("exit\r");
         assert!(self.child.wait().unwrap().success());
@@ -102,10 +120,12 @@ fn prompt_helps_completes_and_remembers() {
     assert!(greeting.contains(&format!("kv {}", env!("CARGO_PKG_VERSION"))), "{greeting}");
     assert!(greeting.contains("1 node"), "{greeting}");
     terminal.see("kv> ");
-    terminal.press("pu\tgreeting hello\r");
+    terminal.complete("pu");
+    terminal.press("greeting hello\r");
     terminal.see("ok, version ");
     terminal.see("kv> ");
-    terminal.press("scan --pre\tgree\r");
+    terminal.complete("scan --pre");
+    terminal.press("gree\r");
     terminal.see("greeting\thello");
     terminal.see("kv> ");
     terminal.press("put --help\r");
@@ -149,7 +169,10 @@ fn sql_prompt_takes_several_lines_completes_and_ends_a_query() {
     terminal.press("create table users (nickname text)\ron json prefix 'u/';\r");
     terminal.see("ok");
     terminal.see("sql> ");
-    terminal.press("sel\t count(*) from us\t where nick\t > '';\r");
+    terminal.complete("sel");
+    terminal.complete(" count(*) from us");
+    terminal.complete(" where nick");
+    terminal.press(" > '';\r");
     terminal.see("3000");
     terminal.see("sql> ");
     // Each row fills a page, and no more than that: Ctrl-C waits for the pages that are under way.
@@ -189,17 +212,17 @@ fn lines_that_arrive_together_without_bracketed_paste_run_up_to_a_mistake() {
     terminal.see("kv> ");
     // More than the terminal holds at a time.
     let rest = "put c 3\r".repeat(2_000);
-    terminal.press(&format!("put a \"x\\\"\ty\"\rput b 2\ruser list\rhunter2\r{rest}"));
-    terminal.see("error");
+    terminal.press(&format!("put a \"x\\\"\ty\"\rput\tb\t2\ruser list\rhunter2\r{rest}"));
+    terminal.acknowledge();
     terminal.see("kv> ");
-    // A part of the paste that was held up.
-    terminal.press("hunter2\r");
+    // Nothing follows this line, so the prompt returns by itself.
+    terminal.press("hunter2\r\n");
     terminal.see("error");
     terminal.see("kv> ");
     terminal.leave();
     cluster.check_values(&[("a", Some("x\"\ty")), ("b", Some("2")), ("c", None)]);
     let history = fs::read_to_string(home.join(".kv_history")).unwrap();
-    assert!(history.ends_with("put b 2\nexit\n"), "{history}");
+    assert!(history.ends_with("put\tb\t2\nexit\n"), "{history}");
 
     let mut terminal = Terminal::run("sql", &cluster, &home);
     terminal.see("sql> ");
@@ -209,9 +232,40 @@ fn lines_that_arrive_together_without_bracketed_paste_run_up_to_a_mistake() {
     );
     terminal.see("second3");
     terminal.see("there is no table");
+    terminal.acknowledge();
+    terminal.see("sql> ");
+    terminal.press("hunter2;\r");
+    terminal.see("expected SELECT");
     terminal.see("sql> ");
     terminal.leave();
     cluster.kv("sql").arg("SELECT * FROM t").exits(2).says("there is no table");
+    let history = fs::read_to_string(home.join(".kv_history_sql")).unwrap();
+    assert!(history.contains("missing") && !history.contains("hunter2"), "{history}");
+}
+
+#[test]
+#[ignore = "needs script"]
+fn a_paste_that_pauses_after_a_mistake_runs_nothing_more() {
+    let cluster = Cluster::start(1);
+    cluster.kv("sql").arg("CREATE TABLE t (id INTEGER PRIMARY KEY)").succeeds();
+    cluster.kv("sql").arg("INSERT INTO t VALUES (1), (2)").succeeds();
+    let mut terminal = Terminal::run("sql", &cluster, &cluster.path(""));
+    for comment in ["-- ", "/*\r"] {
+        terminal.see("sql> ");
+        terminal.press(&format!("SELECT nope FROM t;\r{comment}"));
+        terminal.see("column");
+        thread::sleep(PAUSE);
+        terminal.press("DELETE FROM t;\r");
+        thread::sleep(PAUSE);
+        assert_eq!(cluster.kv("count").succeeds().stdout.trim(), "2");
+        terminal.acknowledge();
+    }
+    terminal.see("sql> ");
+    // `an` would be completed to a keyword.
+    terminal.press("SELECT 'sum' || sum(id) FROM t an\tWHERE an.id\t> 0;\r");
+    terminal.see("sum3");
+    terminal.see("sql> ");
+    terminal.leave();
 }
 
 #[test]

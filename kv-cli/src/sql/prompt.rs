@@ -5,12 +5,10 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use kv_client::sql::{Table, is_complete};
+use rustyline::Context;
 use rustyline::completion::Completer;
 use rustyline::error::ReadlineError;
-use rustyline::highlight::Highlighter;
-use rustyline::hint::Hinter;
 use rustyline::validate::{ValidationContext, ValidationResult, Validator};
-use rustyline::{Context, Helper};
 
 use super::Runner;
 use crate::exit::ExitCode;
@@ -40,7 +38,7 @@ pub(super) fn run(mut runner: Runner<'_>, out: &mut dyn Write) -> Result<ExitCod
             prompt.set_helper(Names(tables));
         }
         let text: String = match prompt
-            .read(if runner.sql.is_in_transaction() { "sql*> " } else { "sql> " }, |_| true)
+            .read(if runner.sql.is_in_transaction() { "sql*> " } else { "sql> " }, has_keyword)
         {
             Ok(text) => text,
             Err(ReadlineError::Interrupted) => continue,
@@ -53,7 +51,10 @@ pub(super) fn run(mut runner: Runner<'_>, out: &mut dyn Write) -> Result<ExitCod
             Some(_) => break,
             None => {
                 if runner.script(&text, false, out).is_failure() {
-                    prompt.discard_pending(Names(Vec::new())).map_err(unusable)?;
+                    match prompt.stop_paste(Names(Vec::new())) {
+                        Err(ReadlineError::Eof) => break,
+                        result => result.map_err(unusable)?,
+                    }
                 }
             }
         }
@@ -65,6 +66,12 @@ pub(super) fn run(mut runner: Runner<'_>, out: &mut dyn Write) -> Result<ExitCod
 fn own_command(text: &str) -> Option<&'static str> {
     let word: &str = text.trim().trim_end_matches(';');
     ["help", "exit", "quit", "\\q"].into_iter().find(|known| known.eq_ignore_ascii_case(word))
+}
+
+/// Tells a statement from a stray password.
+fn has_keyword(text: &str) -> bool {
+    let is_keyword = |word: &str| KEYWORDS.split(' ').any(|it| it.eq_ignore_ascii_case(word));
+    text.trim_end().trim_end_matches(';').split_whitespace().any(is_keyword)
 }
 
 struct Names(Vec<Table>);
@@ -129,11 +136,3 @@ impl Validator for Names {
         Ok(if is_whole { ValidationResult::Valid(None) } else { ValidationResult::Incomplete })
     }
 }
-
-impl Hinter for Names {
-    type Hint = String;
-}
-
-impl Highlighter for Names {}
-
-impl Helper for Names {}
