@@ -46,6 +46,7 @@ mod shards;
 mod sql;
 mod status;
 mod temporary;
+mod terminal_mode;
 mod time;
 mod transfer;
 mod txn;

@@ -3,140 +3,96 @@
 //! A paste can pause anywhere, also within a line or a comment, so no timeout finds its end. Once the shell knows that
 //! a failed line was part of one, it therefore ignores all input until the user presses Ctrl-C.
 
-use std::cell::Cell;
 use std::fs::File;
 use std::io::{self, ErrorKind, Write as _};
+use std::os::fd::{AsFd as _, OwnedFd};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
-use nix::sys::termios::{self, SetArg, Termios};
+use nix::sys::termios::{self, Termios};
 use nix::unistd;
-use rustyline::completion::{Candidate as _, Completer, Pair};
 use rustyline::error::ReadlineError;
-use rustyline::highlight::Highlighter;
-use rustyline::hint::Hinter;
 use rustyline::history::FileHistory;
-use rustyline::validate::{ValidationContext, ValidationResult, Validator};
-use rustyline::{Context, Editor, Helper};
+use rustyline::{
+    Cmd, ConditionalEventHandler, Editor, Event, EventContext, Helper, KeyCode, KeyEvent,
+    Modifiers, RepeatCount,
+};
 
-/// Nobody types two characters within this time.
+use crate::terminal_mode::{CTRL_C, CTRL_D, TerminalMode};
+
+/// Nobody types two keys within this time.
 const KEYSTROKE_INTERVAL_MIN: Duration = Duration::from_millis(5);
 /// How long the next part of a paste is expected after the previous one.
 const PASTE_PAUSE: Duration = Duration::from_millis(200);
-const CTRL_C: u8 = 3;
-const CTRL_D: u8 = 4;
 
-/// Completes and validates like `H`, but keeps pasted tabs.
-pub(crate) struct PasteDetector<H> {
-    helper: H,
-    /// The length of the line at its last change, and the time of that.
-    last_edit: Cell<(usize, Instant)>,
-    /// When two characters last arrived faster than anyone types.
-    pasted_at: Cell<Option<Instant>>,
-    /// True if the editor has read more than whitespace since this was reset.
-    has_seen_text: Cell<bool>,
+const TAB: KeyEvent = KeyEvent(KeyCode::Tab, Modifiers::NONE);
+const CARRIAGE_RETURN: KeyEvent = KeyEvent(KeyCode::Enter, Modifiers::NONE);
+const LINE_FEED: KeyEvent = KeyEvent(KeyCode::Char('J'), Modifiers::CTRL);
+
+/// Sees every key that an editor reads. It keeps pasted tabs, and takes CR LF as one line ending.
+#[derive(Clone, Default)]
+pub(crate) struct KeyFilter(Arc<Mutex<Keys>>);
+
+#[derive(Default)]
+struct Keys {
+    count: u64,
+    last: Option<(KeyEvent, Instant)>,
+    /// When two keys last arrived faster than anyone types.
+    pasted_at: Option<Instant>,
 }
 
-impl<H> PasteDetector<H> {
-    pub(crate) fn new(helper: H) -> Self {
-        Self {
-            helper,
-            last_edit: Cell::new((0, Instant::now())),
-            pasted_at: Cell::new(None),
-            has_seen_text: Cell::new(false),
+impl KeyFilter {
+    fn keys(&self) -> MutexGuard<'_, Keys> {
+        self.0.lock().expect("only one thread reads keys")
+    }
+}
+
+impl ConditionalEventHandler for KeyFilter {
+    fn handle(&self, event: &Event, _: RepeatCount, _: bool, _: &EventContext<'_>) -> Option<Cmd> {
+        let (key, now): (KeyEvent, Instant) = (*event.get(0)?, Instant::now());
+        let mut keys: MutexGuard<'_, Keys> = self.keys();
+        let previous: Option<(KeyEvent, Instant)> = keys.last.replace((key, now));
+        if key == LINE_FEED && previous.is_some_and(|(it, _)| it == CARRIAGE_RETURN) {
+            return Some(Cmd::Noop);
         }
-    }
-
-    fn observe(&self, text: &str) {
-        self.has_seen_text.update(|has_seen| has_seen || !text.trim().is_empty());
-    }
-
-    fn is_pasting(&self) -> bool {
-        let (_, edited_at): (usize, Instant) = self.last_edit.get();
-        edited_at.elapsed() < KEYSTROKE_INTERVAL_MIN
-            || self.pasted_at.get().is_some_and(|at| at.elapsed() < PASTE_PAUSE)
-    }
-}
-
-impl<H> Hinter for PasteDetector<H> {
-    type Hint = String;
-
-    /// Gives no hint. This is the callback that the editor makes after each keystroke.
-    fn hint(&self, line: &str, _: usize, _: &Context<'_>) -> Option<String> {
-        let now: Instant = Instant::now();
-        let (length, edited_at): (usize, Instant) = self.last_edit.replace((line.len(), now));
-        if line.len() > length && now - edited_at < KEYSTROKE_INTERVAL_MIN {
-            self.pasted_at.set(Some(now));
+        keys.count += 1;
+        if previous.is_some_and(|(_, at)| now - at < KEYSTROKE_INTERVAL_MIN) {
+            keys.pasted_at = Some(now);
         }
-        self.observe(line);
-        None
+        let is_pasted: bool = keys.pasted_at.is_some_and(|at| now - at < PASTE_PAUSE);
+        (key == TAB && is_pasted).then(|| Cmd::Insert(1, "\t".into()))
     }
 }
 
-impl<H: Completer> Completer for PasteDetector<H> {
-    type Candidate = Pair;
-
-    fn complete(
-        &self,
-        line: &str,
-        at: usize,
-        context: &Context<'_>,
-    ) -> Result<(usize, Vec<Pair>), ReadlineError> {
-        if self.is_pasting() {
-            return Ok((at, vec![Pair { display: String::new(), replacement: "\t".into() }]));
-        }
-        let (start, candidates) = self.helper.complete(line, at, context)?;
-        let to_pair = |it: &H::Candidate| Pair {
-            display: it.display().to_owned(),
-            replacement: it.replacement().to_owned(),
-        };
-        Ok((start, candidates.iter().map(to_pair).collect()))
-    }
+/// Passes on all input at once and unchanged, including Ctrl-C, and echoes none.
+pub(crate) fn make_input_raw(mode: &mut Termios) {
+    let output_flags: termios::OutputFlags = mode.output_flags;
+    termios::cfmakeraw(mode);
+    mode.output_flags = output_flags;
 }
 
-impl<H: Validator> Validator for PasteDetector<H> {
-    fn validate(
-        &self,
-        context: &mut ValidationContext<'_>,
-    ) -> Result<ValidationResult, ReadlineError> {
-        // With `TERM=dumb`, the editor reads whole lines and asks for no hints.
-        self.observe(context.input());
-        self.helper.validate(context)
-    }
-}
-
-impl<H> Highlighter for PasteDetector<H> {}
-
-impl<H: Completer + Validator> Helper for PasteDetector<H> {}
-
-/// Returns whether more input follows the last line. It consumes some of that input.
-pub(crate) fn has_pending_input<H: Completer + Validator>(
-    editor: &mut Editor<PasteDetector<H>, FileHistory>,
-) -> Result<bool, ReadlineError> {
+/// Returns whether more input follows the last line. It may consume some of that input.
+pub(crate) fn has_pending_input<H: Helper>(
+    _raw: &TerminalMode<'_>,
+    editor: &mut Editor<H, FileHistory>,
+    filter: &KeyFilter,
+) -> io::Result<bool> {
     std::thread::sleep(PASTE_PAUSE);
-    editor.helper().inspect(|detector| detector.has_seen_text.set(false));
+    if rustix::io::ioctl_fionread(io::stdin())? > 0 {
+        return Ok(true);
+    }
     // The editor reads ahead into a private buffer. Only reading from the editor shows whether that is empty.
-    without_blocking_or_output(|| {
-        loop {
-            let result: Result<String, ReadlineError> = editor.readline("");
-            let has_text: bool = editor.helper().is_some_and(|it| it.has_seen_text.get());
-            match result {
-                Ok(_) if has_text => return Ok(true),
-                // The second half of CR LF looks like an empty line.
-                Ok(_) => {}
-                Err(ReadlineError::Io(error)) if error.kind() == ErrorKind::WouldBlock => {
-                    return Ok(has_text);
-                }
-                Err(ReadlineError::Interrupted) => return Ok(false),
-                Err(error) => return Err(error),
-            }
-        }
-    })?
+    let count: u64 = filter.keys().count;
+    let result: Result<String, ReadlineError> = without_blocking_or_output(|| editor.readline(""))?;
+    let would_block: bool =
+        matches!(result, Err(ReadlineError::Io(error)) if error.kind() == ErrorKind::WouldBlock);
+    Ok(!would_block || filter.keys().count > count)
 }
 
 /// Runs `action` while standard input is non-blocking and standard output is discarded.
 fn without_blocking_or_output<T>(action: impl FnOnce() -> T) -> io::Result<T> {
     io::stdout().flush()?;
-    let stdout = unistd::dup(io::stdout())?;
+    let stdout: OwnedFd = io::stdout().as_fd().try_clone_to_owned()?;
     unistd::dup2_stdout(File::options().write(true).open("/dev/null")?)?;
     rustix::io::ioctl_fionbio(io::stdin(), true)?;
     let result: T = action();
@@ -145,25 +101,16 @@ fn without_blocking_or_output<T>(action: impl FnOnce() -> T) -> io::Result<T> {
     Ok(result)
 }
 
-/// Discards input, without echoing it, up to the next Ctrl-C. `announce` runs once Ctrl-C is no longer a signal.
-/// Returns false if the input ends first.
-pub(crate) fn discard_until_interrupt(announce: impl FnOnce()) -> io::Result<bool> {
-    let original: Termios = termios::tcgetattr(io::stdin())?;
-    let mut raw: Termios = original.clone();
-    termios::cfmakeraw(&mut raw);
-    raw.output_flags = original.output_flags;
-    termios::tcsetattr(io::stdin(), SetArg::TCSANOW, &raw)?;
-    announce();
+/// Discards input up to the next Ctrl-C. Returns false if the input ends first.
+pub(crate) fn discard_until_interrupt(_raw: &TerminalMode<'_>) -> io::Result<bool> {
     // One byte at a time, so that whatever follows Ctrl-C is left for the editor.
     let mut byte: [u8; 1] = [0];
-    let result: io::Result<bool> = loop {
+    loop {
         match (unistd::read(io::stdin(), &mut byte), byte) {
-            (Ok(0), _) | (Ok(_), [CTRL_D]) => break Ok(false),
-            (Ok(_), [CTRL_C]) => break Ok(true),
+            (Ok(0), _) | (Ok(_), [CTRL_D]) => return Ok(false),
+            (Ok(_), [CTRL_C]) => return Ok(true),
             (Ok(_) | Err(nix::Error::EINTR), _) => {}
-            (Err(error), _) => break Err(error.into()),
+            (Err(error), _) => return Err(error.into()),
         }
-    };
-    termios::tcsetattr(io::stdin(), SetArg::TCSANOW, &original)?;
-    result
+    }
 }

@@ -2,7 +2,9 @@
 //!
 //! A profile has a token and never a password, so a lost file is mended by removing one token.
 
-use std::io::{self, IsTerminal as _, Write};
+use std::fs::File;
+use std::io::{self, IsTerminal as _, Read as _, Write};
+use std::os::fd::AsFd as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 use std::{env, fs};
@@ -10,6 +12,7 @@ use std::{env, fs};
 use kv_client::access::{ANONYMOUS, AccessChange, Credentials, Options, Tls, TlsFiles, new_token};
 use kv_client::blocking::Client;
 use kv_types::access::{check_name, login_token_name};
+use nix::sys::termios::{LocalFlags, SpecialCharacterIndices};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
@@ -17,6 +20,7 @@ use crate::args::{Args, Command};
 use crate::exit::ExitCode;
 use crate::failure::Failure;
 use crate::session::Session;
+use crate::terminal_mode::{CTRL_C, TerminalMode};
 use crate::{access, input, notation};
 
 const ENDPOINT_DEFAULT: &str = "127.0.0.1:7101";
@@ -183,18 +187,38 @@ pub(crate) fn first_line(path: &Path) -> Result<String, Failure> {
     Ok(input::text(path).map_err(usage)?.lines().next().unwrap_or_default().to_owned())
 }
 
+/// The longest line that a terminal delivers.
+const LINE_BYTES_MAX: usize = 4_096;
+
 /// Asks a person for a secret, without showing it.
 pub(crate) fn ask(question: &str) -> Result<String, Failure> {
-    let terminal = console::Term::stderr();
     if !io::stderr().is_terminal() {
         return Err(usage(
             "there is no terminal to ask for a password; use --secret-file or KV_PASSWORD",
         ));
     }
-    terminal
-        .write_str(&format!("{}: ", notation::escaped(question)))
-        .and_then(|()| terminal.read_secure_line())
-        .map_err(usage)
+    read_secret(question).map_err(usage)?.ok_or_else(|| usage("no password was entered"))
+}
+
+/// Returns none after Ctrl-C or Ctrl-D.
+fn read_secret(question: &str) -> io::Result<Option<String>> {
+    let mut terminal: &File = &if io::stdin().is_terminal() {
+        io::stdin().as_fd().try_clone_to_owned()?.into()
+    } else {
+        File::open("/dev/tty")?
+    };
+    // Ctrl-C ends the line, because a signal would leave the echo off.
+    let _mode: TerminalMode<'_> = TerminalMode::change(terminal.as_fd(), |mode| {
+        mode.local_flags.remove(LocalFlags::ECHO | LocalFlags::ISIG);
+        mode.control_chars[SpecialCharacterIndices::VEOL as usize] = CTRL_C;
+    })?;
+    write!(io::stderr(), "{}: ", notation::escaped(question))?;
+    // A terminal returns one line for each read.
+    let mut line: [u8; LINE_BYTES_MAX] = [0; LINE_BYTES_MAX];
+    let length: usize = terminal.read(&mut line)?;
+    writeln!(io::stderr())?;
+    let [secret @ .., b'\n' | b'\r'] = &line[..length] else { return Ok(None) };
+    String::from_utf8(secret.to_vec()).map(Some).map_err(io::Error::other)
 }
 
 /// Checks the login, and writes the profile.

@@ -1,21 +1,25 @@
 //! The prompt as a person sees it: greeting, editing, history and completion.
 
-use std::io::{self, Write as _};
+use std::io::{self, Stdin, Write as _};
+use std::os::fd::AsFd as _;
 use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Command, CommandFactory as _};
 use rustyline::completion::{Completer, FilenameCompleter, Pair};
 use rustyline::error::ReadlineError;
+use rustyline::highlight::Highlighter;
+use rustyline::hint::Hinter;
 use rustyline::history::FileHistory;
 use rustyline::validate::Validator;
-use rustyline::{CompletionType, Config, Context, Editor};
+use rustyline::{CompletionType, Config, Context, Editor, Event, EventHandler, Helper};
 
 use crate::args::Line;
 use crate::format::Format;
 use crate::output::say;
-use crate::paste::{self, PasteDetector};
+use crate::paste::{self, KeyFilter};
 use crate::session::Session;
+use crate::terminal_mode::TerminalMode;
 
 /// Lines that are remembered.
 const HISTORY_LINES_MAX: usize = 1_000;
@@ -27,20 +31,22 @@ const HISTORY_FILE: &str = ".kv_history";
 const GREETING_TIME_LIMIT: Duration = Duration::from_secs(1);
 
 /// An editor of lines.
-pub(crate) struct Prompt<H: Completer + Validator = Words> {
-    editor: Editor<PasteDetector<H>, FileHistory>,
+pub(crate) struct Prompt<H: Helper = Words> {
+    editor: Editor<H, FileHistory>,
+    filter: KeyFilter,
     /// The file that keeps lines between sessions, if there is one.
     history: Option<PathBuf>,
     /// True from a line that may have asked for a password until the next command. A paste may go on with it.
     may_expect_password: bool,
 }
 
-impl<H: Completer + Validator> Prompt<H> {
+impl<H: Helper + Clone> Prompt<H> {
     /// Prepares the terminal, with the lines of earlier sessions. `suffix` ends the name of their file.
     pub(crate) fn open(helper: H, suffix: &str) -> Result<Self, ReadlineError> {
-        let mut editor = Editor::with_config(config()?)?;
-        editor.set_helper(Some(PasteDetector::new(helper)));
-        let mut this = Self { editor, history: history_file(), may_expect_password: false };
+        let filter: KeyFilter = KeyFilter::default();
+        let mut editor = new_editor(FileHistory::with_config(&config()?), &filter)?;
+        editor.set_helper(Some(helper));
+        let mut this = Self { editor, filter, history: history_file(), may_expect_password: false };
         this.history.iter_mut().for_each(|path| path.as_mut_os_string().push(suffix));
         if let Some(path) = &this.history
             && path.exists()
@@ -53,7 +59,7 @@ impl<H: Completer + Validator> Prompt<H> {
 
     /// Changes the words that are completed.
     pub(crate) fn set_helper(&mut self, helper: H) {
-        self.editor.set_helper(Some(PasteDetector::new(helper)));
+        self.editor.set_helper(Some(helper));
     }
 
     /// The next line that is typed. `is_command` tells a line from a stray password.
@@ -62,7 +68,7 @@ impl<H: Completer + Validator> Prompt<H> {
         prompt: &str,
         is_command: fn(&str) -> bool,
     ) -> Result<String, ReadlineError> {
-        let line = self.editor.readline(prompt)?;
+        let line: String = self.read_text(prompt)?;
         self.may_expect_password =
             may_have_secret(&line) || (self.may_expect_password && !is_command(&line));
         if !self.may_expect_password {
@@ -78,19 +84,42 @@ impl<H: Completer + Validator> Prompt<H> {
     }
 
     /// Stops a paste after a failed line. Whoever pasted the following lines had not seen the error.
-    pub(crate) fn stop_paste(&mut self, helper: H) -> Result<(), ReadlineError> {
+    pub(crate) fn stop_paste(&mut self) -> Result<(), ReadlineError> {
         self.may_expect_password = true;
-        if !paste::has_pending_input(&mut self.editor)? {
-            return Ok(());
+        let stdin: Stdin = io::stdin();
+        let raw: TerminalMode<'_> = TerminalMode::change(stdin.as_fd(), paste::make_input_raw)?;
+        if paste::has_pending_input(&raw, &mut self.editor, &self.filter)? {
+            self.discard_input(&raw)?;
         }
+        Ok(())
+    }
+
+    fn discard_input(&mut self, raw: &TerminalMode<'_>) -> Result<(), ReadlineError> {
         // An editor keeps what it has read beyond a line, and only a new one starts without it.
+        let helper: Option<H> = self.editor.helper().cloned();
         let history: FileHistory = std::mem::take(self.editor.history_mut());
-        self.editor = Editor::with_history(config()?, history)?;
-        self.set_helper(helper);
-        let has_more_input: bool = paste::discard_until_interrupt(|| {
-            say("kv: the input after the failed command is not run; press Ctrl-C to continue");
-        })?;
-        has_more_input.ok_or(ReadlineError::Eof)
+        self.editor = new_editor(history, &self.filter)?;
+        self.editor.set_helper(helper);
+        say("kv: the input after the failed line is not run; press Ctrl-C to continue");
+        paste::discard_until_interrupt(raw)?.ok_or(ReadlineError::Eof)
+    }
+
+    /// Reads until a line is valid UTF-8. Exiting instead would leave the rest of a paste to the user's own shell.
+    fn read_text(&mut self, prompt: &str) -> Result<String, ReadlineError> {
+        loop {
+            match self.editor.readline(prompt) {
+                Err(ReadlineError::Io(error)) if error.kind() == io::ErrorKind::InvalidData => {
+                    let stdin: Stdin = io::stdin();
+                    let raw: TerminalMode<'_> =
+                        TerminalMode::change(stdin.as_fd(), paste::make_input_raw)?;
+                    say(
+                        "kv: the line is not valid UTF-8, and was not run; set the terminal to UTF-8",
+                    );
+                    self.discard_input(&raw)?;
+                }
+                result => return result,
+            }
+        }
     }
 
     /// Continues without the file, and reports the reason once.
@@ -103,6 +132,15 @@ impl<H: Completer + Validator> Prompt<H> {
             ));
         }
     }
+}
+
+fn new_editor<H: Helper>(
+    history: FileHistory,
+    filter: &KeyFilter,
+) -> Result<Editor<H, FileHistory>, ReadlineError> {
+    let mut editor: Editor<H, FileHistory> = Editor::with_history(config()?, history)?;
+    editor.bind_sequence(Event::Any, EventHandler::Conditional(Box::new(filter.clone())));
+    Ok(editor)
 }
 
 fn config() -> Result<Config, ReadlineError> {
@@ -157,16 +195,16 @@ pub(crate) fn greet(session: &Session) {
 }
 
 /// The words that complete a line: commands, and the options of the one that is typed.
+#[derive(Clone)]
 pub(crate) struct Words {
     commands: Command,
-    files: FilenameCompleter,
 }
 
 impl Words {
     pub(crate) fn new() -> Self {
         let mut commands = Line::command().subcommand(Command::new("exit"));
         commands.build();
-        Self { commands, files: FilenameCompleter::new() }
+        Self { commands }
     }
 
     /// Words that may follow `words` and begin with `begun`.
@@ -209,7 +247,7 @@ impl Completer for Words {
         let (words, begun) = typed.split_at(start);
         let last = words.split_whitespace().next_back();
         if matches!(last, Some("--file" | "import" | "export")) && !begun.starts_with('-') {
-            return self.files.complete(line, at, context);
+            return FilenameCompleter::new().complete(line, at, context);
         }
         // Inside quotes, a tab is part of a pasted value.
         if crate::words::split(typed).is_err() {
@@ -220,7 +258,15 @@ impl Completer for Words {
     }
 }
 
+impl Hinter for Words {
+    type Hint = String;
+}
+
+impl Highlighter for Words {}
+
 impl Validator for Words {}
+
+impl Helper for Words {}
 
 #[cfg(test)]
 mod tests {

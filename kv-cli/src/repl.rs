@@ -79,7 +79,7 @@ fn talk(session: &mut Session) -> ExitCode {
         let ran = typed.and_then(|typed| {
             let ran: Ran = run_typed(session, &mut block, &typed);
             if ran.is_failure() {
-                prompt.stop_paste(prompt::Words::new())?;
+                prompt.stop_paste()?;
             }
             Ok(ran)
         });

@@ -36,6 +36,10 @@ impl Terminal {
     }
 
     pub(crate) fn run(words: &str, cluster: &Cluster, home: &Path) -> Self {
+        Self::of_kind("xterm", words, cluster, home)
+    }
+
+    fn of_kind(kind: &str, words: &str, cluster: &Cluster, home: &Path) -> Self {
         kv_tests::require("script");
         let kv = build::kv();
         let program = kv.get_program().to_str().unwrap();
@@ -44,7 +48,7 @@ impl Terminal {
         script.args(["--quiet", "--return", "--command", &command, "/dev/null"]);
         script
             .env("HOME", home)
-            .env("TERM", "xterm")
+            .env("TERM", kind)
             .env_remove("KV_HISTORY")
             .env_remove("XDG_CONFIG_HOME");
         let mut child = script.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
@@ -250,7 +254,7 @@ fn a_paste_that_pauses_after_a_mistake_runs_nothing_more() {
     cluster.kv("sql").arg("CREATE TABLE t (id INTEGER PRIMARY KEY)").succeeds();
     cluster.kv("sql").arg("INSERT INTO t VALUES (1), (2)").succeeds();
     let mut terminal = Terminal::run("sql", &cluster, &cluster.path(""));
-    for comment in ["-- ", "/*\r"] {
+    for comment in ["-- ", "/*\r", "\r", " "] {
         terminal.see("sql> ");
         terminal.press(&format!("SELECT nope FROM t;\r{comment}"));
         terminal.see("column");
@@ -265,7 +269,40 @@ fn a_paste_that_pauses_after_a_mistake_runs_nothing_more() {
     terminal.press("SELECT 'sum' || sum(id) FROM t an\tWHERE an.id\t> 0;\r");
     terminal.see("sum3");
     terminal.see("sql> ");
+    terminal.press("SELECT 'length' || length('a\r\nb');\r\n");
+    terminal.see("length3");
+    terminal.see("sql> ");
     terminal.leave();
+}
+
+#[test]
+#[ignore = "needs script"]
+fn invalid_text_and_password_prompts_cut_no_paste_in_two() {
+    let cluster = Cluster::start(1);
+    for kind in ["xterm", "dumb"] {
+        let mut terminal = Terminal::of_kind(kind, "", &cluster, &cluster.path(""));
+        terminal.see("kv> ");
+        terminal.keyboard.write_all(b"put a caf\xe9\rput a 1\r").unwrap();
+        terminal.see("not valid UTF-8");
+        terminal.acknowledge();
+        terminal.see("kv> ");
+        terminal.press("putt\rput");
+        terminal.acknowledge();
+        terminal.see("kv> ");
+        terminal.press("user add ann\r");
+        terminal.see("New password");
+        terminal.press("one-password\ranother-password\rput a 2\r");
+        terminal.see("do not match");
+        terminal.acknowledge();
+        terminal.see("kv> ");
+        terminal.press("user add ann\r");
+        terminal.see("New password");
+        terminal.press("\x03");
+        terminal.see("no password was entered");
+        terminal.see("kv> ");
+        terminal.leave();
+    }
+    cluster.check_values(&[("a", None)]);
 }
 
 #[test]

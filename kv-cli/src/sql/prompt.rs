@@ -5,10 +5,12 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use kv_client::sql::{Table, is_complete};
-use rustyline::Context;
 use rustyline::completion::Completer;
 use rustyline::error::ReadlineError;
+use rustyline::highlight::Highlighter;
+use rustyline::hint::Hinter;
 use rustyline::validate::{ValidationContext, ValidationResult, Validator};
+use rustyline::{Context, Helper};
 
 use super::Runner;
 use crate::exit::ExitCode;
@@ -51,7 +53,7 @@ pub(super) fn run(mut runner: Runner<'_>, out: &mut dyn Write) -> Result<ExitCod
             Some(_) => break,
             None => {
                 if runner.script(&text, false, out).is_failure() {
-                    match prompt.stop_paste(Names(Vec::new())) {
+                    match prompt.stop_paste() {
                         Err(ReadlineError::Eof) => break,
                         result => result.map_err(unusable)?,
                     }
@@ -74,6 +76,7 @@ fn has_keyword(text: &str) -> bool {
     text.trim_end().trim_end_matches(';').split_whitespace().any(is_keyword)
 }
 
+#[derive(Clone)]
 struct Names(Vec<Table>);
 
 fn is_of_word(character: char) -> bool {
@@ -136,3 +139,11 @@ impl Validator for Names {
         Ok(if is_whole { ValidationResult::Valid(None) } else { ValidationResult::Incomplete })
     }
 }
+
+impl Hinter for Names {
+    type Hint = String;
+}
+
+impl Highlighter for Names {}
+
+impl Helper for Names {}
