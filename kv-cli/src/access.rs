@@ -188,9 +188,10 @@ fn carry_out(
 fn new_password(session: &Session, name: &str) -> Result<PasswordHash, Failure> {
     let password: String = if io::stdin().is_terminal() {
         let first: String = profile::ask(&format!("New password for {name}"))?;
-        Some(first)
-            .filter(|first| profile::ask("Confirm password").is_ok_and(|second| second == *first))
-            .ok_or_else(|| Failure::Usage("the passwords do not match".into()))?
+        if profile::ask("Confirm password")? != first {
+            return Err(Failure::Usage("the passwords do not match".into()));
+        }
+        first
     } else if session.is_prompt {
         return Err(Failure::Usage(
             "cannot read a password in a script; run this as a separate kv command".into(),

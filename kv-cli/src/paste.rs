@@ -6,9 +6,11 @@
 use std::fs::File;
 use std::io::{self, ErrorKind, Write as _};
 use std::os::fd::{AsFd as _, OwnedFd};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
+use nix::pty::{self, OpenptyResult};
 use nix::sys::termios::{self, Termios};
 use nix::unistd;
 use rustyline::error::ReadlineError;
@@ -28,6 +30,19 @@ const PASTE_PAUSE: Duration = Duration::from_millis(200);
 const TAB: KeyEvent = KeyEvent(KeyCode::Tab, Modifiers::NONE);
 const CARRIAGE_RETURN: KeyEvent = KeyEvent(KeyCode::Enter, Modifiers::NONE);
 const LINE_FEED: KeyEvent = KeyEvent(KeyCode::Char('J'), Modifiers::CTRL);
+
+/// True once a command has read an answer from the terminal, past the editor.
+static HAS_ASKED: AtomicBool = AtomicBool::new(false);
+
+pub(crate) fn note_question() {
+    HAS_ASKED.store(true, Ordering::Relaxed);
+}
+
+/// Returns whether a command has asked a question since the last call. What was pasted along with that command may have
+/// been meant as the answer, and must not run.
+pub(crate) fn take_question() -> bool {
+    HAS_ASKED.swap(false, Ordering::Relaxed)
+}
 
 /// Sees every key that an editor reads. It keeps pasted tabs, and takes CR LF as one line ending.
 #[derive(Clone, Default)]
@@ -78,25 +93,33 @@ pub(crate) fn has_pending_input<H: Helper>(
     filter: &KeyFilter,
 ) -> io::Result<bool> {
     std::thread::sleep(PASTE_PAUSE);
-    if rustix::io::ioctl_fionread(io::stdin())? > 0 {
-        return Ok(true);
-    }
-    // The editor reads ahead into a private buffer. Only reading from the editor shows whether that is empty.
+    Ok(rustix::io::ioctl_fionread(io::stdin())? > 0 || has_read_ahead(editor, filter)?)
+}
+
+/// Returns whether the editor's private buffer holds input, which only reading from the editor shows.
+pub(crate) fn has_read_ahead<H: Helper>(
+    editor: &mut Editor<H, FileHistory>,
+    filter: &KeyFilter,
+) -> io::Result<bool> {
     let count: u64 = filter.keys().count;
-    let result: Result<String, ReadlineError> = without_blocking_or_output(|| editor.readline(""))?;
+    let result: Result<String, ReadlineError> = on_idle_terminal(|| editor.readline(""))?;
     let would_block: bool =
         matches!(result, Err(ReadlineError::Io(error)) if error.kind() == ErrorKind::WouldBlock);
     Ok(!would_block || filter.keys().count > count)
 }
 
-/// Runs `action` while standard input is non-blocking and standard output is discarded.
-fn without_blocking_or_output<T>(action: impl FnOnce() -> T) -> io::Result<T> {
-    io::stdout().flush()?;
+/// Runs `action` while standard input is a non-blocking terminal without input, and standard output is discarded.
+fn on_idle_terminal<T>(action: impl FnOnce() -> T) -> io::Result<T> {
+    let idle: OpenptyResult = pty::openpty(None, None)?;
+    rustix::io::ioctl_fionbio(&idle.slave, true)?;
+    let null: File = File::options().write(true).open("/dev/null")?;
+    let stdin: OwnedFd = io::stdin().as_fd().try_clone_to_owned()?;
     let stdout: OwnedFd = io::stdout().as_fd().try_clone_to_owned()?;
-    unistd::dup2_stdout(File::options().write(true).open("/dev/null")?)?;
-    rustix::io::ioctl_fionbio(io::stdin(), true)?;
+    io::stdout().flush()?;
+    unistd::dup2_stdin(&idle.slave)?;
+    unistd::dup2_stdout(null)?;
     let result: T = action();
-    rustix::io::ioctl_fionbio(io::stdin(), false)?;
+    unistd::dup2_stdin(stdin)?;
     unistd::dup2_stdout(stdout)?;
     Ok(result)
 }

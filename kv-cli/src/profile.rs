@@ -20,7 +20,7 @@ use crate::args::{Args, Command};
 use crate::exit::ExitCode;
 use crate::failure::Failure;
 use crate::session::Session;
-use crate::terminal_mode::{CTRL_C, TerminalMode};
+use crate::terminal_mode::{CTRL_C, LINE_BYTES_MAX, TerminalMode};
 use crate::{access, input, notation};
 
 const ENDPOINT_DEFAULT: &str = "127.0.0.1:7101";
@@ -187,9 +187,6 @@ pub(crate) fn first_line(path: &Path) -> Result<String, Failure> {
     Ok(input::text(path).map_err(usage)?.lines().next().unwrap_or_default().to_owned())
 }
 
-/// The longest line that a terminal delivers.
-const LINE_BYTES_MAX: usize = 4_096;
-
 /// Asks a person for a secret, without showing it.
 pub(crate) fn ask(question: &str) -> Result<String, Failure> {
     if !io::stderr().is_terminal() {
@@ -213,9 +210,13 @@ fn read_secret(question: &str) -> io::Result<Option<String>> {
         mode.control_chars[SpecialCharacterIndices::VEOL as usize] = CTRL_C;
     })?;
     write!(io::stderr(), "{}: ", notation::escaped(question))?;
-    // A terminal returns one line for each read.
-    let mut line: [u8; LINE_BYTES_MAX] = [0; LINE_BYTES_MAX];
-    let length: usize = terminal.read(&mut line)?;
+    crate::paste::note_question();
+    // A terminal returns one line for each read. The second half of CR LF looks like an empty one.
+    let mut line: [u8; LINE_BYTES_MAX + 1] = [0; LINE_BYTES_MAX + 1];
+    let mut length: usize = terminal.read(&mut line)?;
+    while line[..length] == *b"\n" {
+        length = terminal.read(&mut line)?;
+    }
     writeln!(io::stderr())?;
     let [secret @ .., b'\n' | b'\r'] = &line[..length] else { return Ok(None) };
     String::from_utf8(secret.to_vec()).map(Some).map_err(io::Error::other)

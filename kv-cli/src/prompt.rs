@@ -19,7 +19,7 @@ use crate::format::Format;
 use crate::output::say;
 use crate::paste::{self, KeyFilter};
 use crate::session::Session;
-use crate::terminal_mode::TerminalMode;
+use crate::terminal_mode::{LINE_BYTES_MAX, TerminalMode};
 
 /// Lines that are remembered.
 const HISTORY_LINES_MAX: usize = 1_000;
@@ -100,26 +100,42 @@ impl<H: Helper + Clone> Prompt<H> {
         let history: FileHistory = std::mem::take(self.editor.history_mut());
         self.editor = new_editor(history, &self.filter)?;
         self.editor.set_helper(helper);
-        say("kv: the input after the failed line is not run; press Ctrl-C to continue");
+        say("kv: the remaining input is not run; press Ctrl-C to continue");
         paste::discard_until_interrupt(raw)?.ok_or(ReadlineError::Eof)
     }
 
-    /// Reads until a line is valid UTF-8. Exiting instead would leave the rest of a paste to the user's own shell.
+    /// Stops a paste that came along with a command which has [asked a question](paste::take_question).
+    pub(crate) fn stop_read_ahead(&mut self) -> Result<(), ReadlineError> {
+        if paste::has_read_ahead(&mut self.editor, &self.filter)? {
+            self.reject("a pasted line cannot answer a question")?;
+        }
+        Ok(())
+    }
+
+    /// Reads until a line is intact. Exiting instead would leave the rest of a paste to the user's own shell.
     fn read_text(&mut self, prompt: &str) -> Result<String, ReadlineError> {
         loop {
             match self.editor.readline(prompt) {
                 Err(ReadlineError::Io(error)) if error.kind() == io::ErrorKind::InvalidData => {
-                    let stdin: Stdin = io::stdin();
-                    let raw: TerminalMode<'_> =
-                        TerminalMode::change(stdin.as_fd(), paste::make_input_raw)?;
-                    say(
-                        "kv: the line is not valid UTF-8, and was not run; set the terminal to UTF-8",
-                    );
-                    self.discard_input(&raw)?;
+                    self.reject(
+                        "the line is not valid UTF-8, and was not run; set the terminal to UTF-8",
+                    )?;
+                }
+                Ok(text) if text.lines().any(|line| line.len() == LINE_BYTES_MAX) => {
+                    self.reject(
+                        "the terminal may have cut the line off, so it was not run; use a script",
+                    )?;
                 }
                 result => return result,
             }
         }
+    }
+
+    fn reject(&mut self, reason: &str) -> Result<(), ReadlineError> {
+        let stdin: Stdin = io::stdin();
+        let raw: TerminalMode<'_> = TerminalMode::change(stdin.as_fd(), paste::make_input_raw)?;
+        say(&format!("kv: {reason}"));
+        self.discard_input(&raw)
     }
 
     /// Continues without the file, and reports the reason once.

@@ -23,7 +23,7 @@ use crate::prompt::{self, Prompt};
 use crate::script::Script;
 use crate::session::Session;
 use crate::txn::{self, Step};
-use crate::{commands, input, notation, usage, words};
+use crate::{commands, input, notation, paste, usage, words};
 
 /// True if commands are steps of a transaction.
 #[expect(clippy::large_enum_variant, reason = "there is one per prompt")]
@@ -40,6 +40,8 @@ enum Block {
 enum Ran {
     /// Its command ended so.
     Command(ExitCode),
+    /// Its command has succeeded after a question to the user.
+    Asked,
     /// The line has no command.
     Nothing,
     /// The line asks for the end.
@@ -80,6 +82,8 @@ fn talk(session: &mut Session) -> ExitCode {
             let ran: Ran = run_typed(session, &mut block, &typed);
             if ran.is_failure() {
                 prompt.stop_paste()?;
+            } else if matches!(ran, Ran::Asked) {
+                prompt.stop_read_ahead()?;
             }
             Ok(ran)
         });
@@ -101,12 +105,17 @@ fn talk(session: &mut Session) -> ExitCode {
 fn run_typed(session: &mut Session, block: &mut Block, typed: &str) -> Ran {
     let mut lines = typed.lines();
     while let Some(line) = lines.next() {
-        let ran: Ran = run_line(session, block, line);
-        if ran.is_failure() && lines.next().is_some() {
+        paste::take_question();
+        let mut ran: Ran = run_line(session, block, line);
+        if paste::take_question() && !ran.is_failure() {
+            ran = Ran::Asked;
+        }
+        let stops: bool = ran.is_failure() || matches!(ran, Ran::Asked);
+        if stops && lines.next().is_some() {
             let line = notation::escaped(line);
             note(session, &format!("stopped at '{line}'; the remaining commands were not run"));
         }
-        if ran.is_failure() || matches!(ran, Ran::Exit) {
+        if stops || matches!(ran, Ran::Exit) {
             return ran;
         }
     }
@@ -126,7 +135,7 @@ fn run_script(session: &mut Session, stops_at_error: bool) -> ExitCode {
         };
         match ran {
             Ran::Command(code) | Ran::Astray(code) => last = code,
-            Ran::Nothing => continue,
+            Ran::Nothing | Ran::Asked => continue,
             Ran::Exit => break,
         }
         if last == ExitCode::Usage {

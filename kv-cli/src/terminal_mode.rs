@@ -7,6 +7,8 @@ use nix::sys::termios::{self, SetArg, Termios};
 
 pub(crate) const CTRL_C: u8 = 3;
 pub(crate) const CTRL_D: u8 = 4;
+/// The length at which a terminal in canonical mode silently cuts a line off.
+pub(crate) const LINE_BYTES_MAX: usize = 4_095;
 
 /// Restores the earlier mode when it is dropped. Pending input is never discarded, because that could cut a pasted line
 /// in two.

@@ -302,7 +302,25 @@ fn invalid_text_and_password_prompts_cut_no_paste_in_two() {
         terminal.see("kv> ");
         terminal.leave();
     }
+    let mut terminal = Terminal::of_kind("dumb", "", &cluster, &cluster.path(""));
+    terminal.see("kv> ");
+    terminal.press(&format!("put a {}\r", "x".repeat(6_000)));
+    terminal.see("cut the line off");
+    terminal.acknowledge();
+    terminal.see("kv> ");
+    terminal.leave();
     cluster.check_values(&[("a", None)]);
+
+    let mut terminal = Terminal::start(&cluster, &cluster.path(""));
+    terminal.see("kv> ");
+    terminal.press("user add ann\rpasted-password\rpasted-password\r");
+    terminal.see("New password");
+    terminal.press("typed-password\r\ntyped-password\r\n");
+    let shown = terminal.see("cannot answer a question");
+    assert!(shown.contains("done") && !shown.contains("-password"), "{shown}");
+    terminal.acknowledge();
+    terminal.see("kv> ");
+    terminal.leave();
 }
 
 #[test]

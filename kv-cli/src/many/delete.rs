@@ -123,6 +123,7 @@ pub(crate) fn confirm_to(action: &str, noun: &str, keys: &str) -> Result<(), Fai
             "this would {verb} {keys}, but there is no terminal to ask for confirmation"
         )));
     }
+    crate::paste::note_question();
     let mut answer = String::new();
     let asked = write!(io::stderr(), "{action} {keys}? [y/N] ")
         .and_then(|()| io::stdin().read_line(&mut answer));
