@@ -311,6 +311,9 @@ impl Failure {
                 CallError::Unavailable {
                     last: Some(Refusal::Other { code: Refusal::NO_REPLICA, .. }),
                 } => return "'kv keyspace status NAME' shows the nodes that are down.",
+                CallError::Unavailable {
+                    last: Some(Refusal::Other { code: Refusal::CORRUPT, .. }),
+                } => return "Other keys are not affected. 'kv doctor' says what to do.",
                 _ => {}
             }
         }

@@ -11,7 +11,7 @@ use kv_types::cluster_time::TimeProblem;
 use kv_types::id::{Address, LogId, LogIndex, NodeId, RequestHandle, ShardId, Term, Timestamp};
 use kv_types::level::FormatLevel;
 use kv_types::runs::Runs;
-use kv_types::storage::{StorageDamage, StorageReply, StorageRequest};
+use kv_types::storage::{Reopen, StorageDamage, StorageReply, StorageRequest};
 use kv_types::time::Instant;
 use kv_types::wire::{ClientReply, ClientRequest, Context, Load, PeerFrame};
 
@@ -126,9 +126,9 @@ pub enum Output {
     /// An event for logs and checks.
     Event(Event),
     /// The stored data are damaged, and this node has stopped. The driver should drop the node and
-    /// its store, open the data directory again with this damage, which sets all data aside, and
+    /// its store, open the data directory again for this reason, and
     /// create another node from the result. A node that stays as it is does no harm, either.
-    Reopen(StorageDamage),
+    Reopen(Reopen),
 }
 
 /// An event for logs, metrics, and the checks of the simulator.
@@ -189,6 +189,17 @@ pub enum Event {
     Removed,
     /// The stored data of the node are damaged. The node counts for nothing until it is repaired.
     Damaged(StorageDamage),
+    /// The node starts over from its disk, because an apply has met a corrupt block. It keeps its data.
+    Interrupted(StorageDamage),
+    /// A file of the LSM tree is corrupt. The node goes on, and repairs it.
+    CorruptionFound {
+        /// The first error.
+        damage: StorageDamage,
+        /// The rows that must come from other replicas.
+        ranges: alloc::vec::Vec<kv_types::wire::repair::RowRange>,
+    },
+    /// All rows can be read again.
+    CorruptionRepaired,
     /// Other nodes have repaired all damage.
     Repaired,
     /// The replicas of a shard have different states. If a majority agrees, this replica is not

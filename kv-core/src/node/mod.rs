@@ -70,6 +70,7 @@ use members::{gossip, handover, map};
 use reads::at_leader::LeaderReads;
 use reads::at_replica::ReplicaReads;
 use repair::latent::LatentDamage;
+use repair::ranges::RangeRepair;
 use replication::Replication;
 use rights::Rights;
 use schemas::Schemas;
@@ -104,6 +105,7 @@ pub struct Node {
     sweeps: Sweeps,
     snapshots: Snapshots,
     latent_damage: LatentDamage,
+    range_repair: RangeRepair,
     maps: Maps,
     moves: Moves,
     forwards: Forwards,
@@ -139,6 +141,7 @@ impl Node {
             sweeps: Sweeps::default(),
             snapshots: Snapshots::default(),
             latent_damage: LatentDamage::default(),
+            range_repair: RangeRepair::default(),
             maps: Maps::default(),
             moves: Moves::default(),
             forwards: Forwards::default(),

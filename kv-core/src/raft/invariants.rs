@@ -18,7 +18,10 @@ impl Group {
         assert!(commit <= last.index, "the log holds what is committed");
         assert!(self.held_by_all <= commit, "only committed entries count as held by all");
         assert!(last.term <= term, "no entry is of a later term");
-        assert!(self.installing.is_none_or(|last| last.index > commit), "a snapshot brings news");
+        assert!(
+            self.installing.is_none_or(|last| last.index > self.applied),
+            "a snapshot brings news"
+        );
         self.configurations.check_invariants(last.index);
         match &self.state {
             State::Follower => assert!(self.leader != me, "a follower has another leader"),

@@ -274,6 +274,8 @@ pub struct Group {
     /// The last entry of the snapshot that the store is installing. Until that is done, nothing is
     /// appended or applied.
     installing: Option<LogId>,
+    /// True while the store cannot apply the next entries.
+    is_stalled: bool,
     /// True if entries were proposed that have not been sent to any follower.
     appends_due: bool,
     disks: Disks,
@@ -325,6 +327,7 @@ impl Group {
             held_by_all: LogIndex(0),
             pinned: None,
             installing: None,
+            is_stalled: false,
             appends_due: false,
             disks: Disks::default(),
             lag: Lag::UNKNOWN,
@@ -604,7 +607,7 @@ impl Group {
     /// is never ahead of the log after a crash.
     pub fn take_committed(&mut self, bytes_max: usize) -> Vec<Entry> {
         let to = self.hard_state.commit.min(self.own_acknowledged());
-        if to <= self.applied || self.installing.is_some() {
+        if to <= self.applied || self.installing.is_some() || self.is_stalled {
             return Vec::new();
         }
         let entries: Vec<_> = self.log.slice(self.applied.next(), to, bytes_max).cloned().collect();
@@ -612,6 +615,24 @@ impl Group {
             self.applied = last.id.index;
         }
         entries
+    }
+
+    /// The store cannot apply the entries behind `applied`, so they count as not handed out. The replica goes on voting
+    /// and appending, and takes any snapshot beyond `applied`.
+    pub fn stall(&mut self, applied: LogIndex) {
+        assert!(applied <= self.applied, "the store applies only what it was given");
+        self.applied = applied;
+        self.is_stalled = true;
+    }
+
+    /// Hands out entries again after [`Group::stall`].
+    pub fn resume_applying(&mut self) {
+        self.is_stalled = false;
+    }
+
+    /// Returns whether the replica is [stalled](Group::stall).
+    pub fn is_stalled(&self) -> bool {
+        self.is_stalled
     }
 
     /// The committed entries behind `after` that were not handed out yet.

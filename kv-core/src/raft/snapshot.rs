@@ -5,9 +5,9 @@
 //! offered or installed snapshot. The node transfers the chunks.
 //!
 //! A snapshot that holds nothing beyond the commit index here is of no use; the replica answers it
-//! with that index. While the store installs a snapshot, the replica appends and applies nothing
-//! and does not campaign. Once the snapshot is durable, it replaces the log, unless the log holds
-//! the snapshot's last entry: then the entries that follow stay.
+//! with that index, unless it is [stalled](Group::stall). While the store installs a snapshot, the replica appends and
+//! applies nothing and does not campaign. Once the snapshot is durable, it replaces the log, unless the log holds the
+//! snapshot's last entry: then the entries that follow stay.
 
 use alloc::vec::Vec;
 
@@ -66,7 +66,7 @@ impl Group {
         if !self.follow(now, from, term) || self.installing.is_some() {
             return false;
         }
-        if last.index <= self.hard_state.commit {
+        if !self.has_use_for(last) {
             self.accept(from, self.hard_state.commit);
             return false;
         }
@@ -74,9 +74,18 @@ impl Group {
         true
     }
 
-    /// The store is about to install a snapshot. Returns false if this replica does not need it.
+    /// Returns whether a snapshot up to `last` has anything that this replica cannot get from its log.
+    pub fn has_use_for(&self, last: LogId) -> bool {
+        last.index > if self.is_stalled { self.applied } else { self.hard_state.commit }
+    }
+
+    /// The store is about to install a snapshot. Returns false if this replica does not need it, or not yet.
     pub fn begin_install(&mut self, last: LogId) -> bool {
-        if self.installing.is_some() || last.index <= self.hard_state.commit {
+        // The committed entries behind the snapshot stay only if the log is durable up to it.
+        let may_keep_log: bool =
+            last.index <= self.log.persisted() && matches!(self.state, State::Follower);
+        let would_lose_commits: bool = last.index <= self.hard_state.commit && !may_keep_log;
+        if self.installing.is_some() || !self.has_use_for(last) || would_lose_commits {
             return false;
         }
         self.installing = Some(last);
@@ -94,7 +103,7 @@ impl Group {
     /// If no install up to `last` had begun.
     pub fn on_installed(&mut self, now: Instant, last: LogId, configuration: Configuration) {
         assert_eq!(self.installing.take(), Some(last), "what was begun is installed");
-        assert!(last.index > self.hard_state.commit, "nothing is committed meanwhile");
+        assert!(last.index > self.applied, "nothing is applied meanwhile");
         // Entries after the snapshot stay only if the log matches its last entry (paper 7).
         let mut is_here: bool = self.log.term_at(last.index) == Some(last.term);
         planted!(DivergentSuffixKept, is_here = self.log.term_at(last.index).is_some());
@@ -105,7 +114,8 @@ impl Group {
             self.log.restart_at(last);
             self.restore_configuration(now, configuration);
         }
-        self.hard_state.commit = last.index;
+        self.hard_state.commit = self.hard_state.commit.max(last.index);
+        self.is_stalled = false;
         self.hard_state_unsaved = true;
         self.applied = last.index;
         self.lag = Lag::after_snapshot(now + self.config.timings.election_min);

@@ -182,7 +182,7 @@ impl EnginePart {
             return false;
         }
         self.carry_out(work);
-        !self.reads.awaits_memory() && !(writes && self.is_asleep && self.engine.is_work_due())
+        !self.reads.awaits_memory() && !(self.is_asleep && self.engine.is_work_due())
     }
 
     /// Returns the number of answers.
@@ -282,11 +282,10 @@ impl Part for EnginePart {
             self.step();
         }
         if self.pace.patience().is_zero() {
-            let reply = self.pace.note(self.engine.scrub(SCRUB_BYTES));
+            self.pace.note(Ok(self.engine.scrub(SCRUB_BYTES)));
             if let Some(version) = self.engine.unknown_version() {
                 refuse(version);
             }
-            answer(&self.replies, reply.into_iter().collect());
         }
         self.is_asleep = !self.engine.is_work_due();
         // Reads that can be served come first; then a full disk, which must be checked for space;

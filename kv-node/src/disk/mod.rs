@@ -43,7 +43,7 @@ use kv_types::access::Access;
 use kv_types::cluster::Identity;
 use kv_types::id::Incarnation;
 use kv_types::runs::Runs;
-use kv_types::storage::{Read, Recovered, StorageDamage, StorageReply, StorageRequest};
+use kv_types::storage::{Read, Recovered, Reopen, StorageReply, StorageRequest};
 use tokio::sync::mpsc::UnboundedSender;
 
 use crate::config::settings::Settings;
@@ -91,7 +91,7 @@ pub(crate) struct Disk {
 }
 
 /// Opens the data directory and starts the disk's threads, whose answers go to `replies`. Their
-/// reads for clients take memory from `reply_budget`. `damage` is the damage found by a node that ran on the
+/// reads for clients take memory from `reply_budget`. `reopen` is the request of a node that ran on the
 /// directory before.
 ///
 /// # Errors
@@ -100,7 +100,7 @@ pub(crate) fn open(
     settings: &Settings,
     replies: Replies,
     (reply_budget, metrics): (Arc<MemoryBudget>, Arc<DiskMetrics>),
-    damage: Option<StorageDamage>,
+    reopen: Option<Reopen>,
 ) -> Result<(Recovered, Disk), NodeError> {
     let path = || settings.data_dir.clone();
     let directory =
@@ -110,7 +110,7 @@ pub(crate) fn open(
     let incarnation = settings.place.map_or(Incarnation(drawn), |place| place.incarnation(drawn));
     let name = settings.cluster_name.clone();
     let options = OpenOptions {
-        damage,
+        reopen,
         tree: settings.memory.tree().with_reserve(settings.disk_reserve_bytes),
         table_files_max: open_files::tables_max(),
         ..OpenOptions::new(name, settings.id(), incarnation)
@@ -180,6 +180,8 @@ impl Disk {
             | StorageRequest::StageChunk { .. }
             | StorageRequest::InstallSnapshot { .. }
             | StorageRequest::DropStaged { .. }
+            | StorageRequest::CopyRange { .. }
+            | StorageRequest::RepairRange(_)
             | StorageRequest::RemoveShard { .. } => {
                 self.gathered.push(EngineWork::Request(request));
             }

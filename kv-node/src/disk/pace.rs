@@ -10,8 +10,7 @@ const FOR_EVER: Duration = Duration::from_hours(24);
 
 /// The pace of one thread.
 ///
-/// - The search ends at the first damage, because after that all data in the directory are given
-///   up.
+/// - The search ends at the first damage in the WAL, because after that all data in the directory are given up.
 #[derive(Debug)]
 pub(super) struct Pace {
     /// Time within which everything must be read once.

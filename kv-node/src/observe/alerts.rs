@@ -4,9 +4,9 @@ use serde_json::Value;
 
 use super::metrics::{
     APPLIED, BACKUP_AGE, BACKUP_FAILING, BACKUP_INTERVAL, BUILD, CATCH_UP_RESTARTS, CERTIFICATE,
-    CLOCK, COMMITTED, DAMAGED, DISK, DIVERGED, DURATION, ELECTIONS, FEED_LAG, FOREIGN_PEERS, FREE,
-    FULL, IN_DOUBT_AGE, IS_LEADER, LEVEL0, MARGIN, PEER_UP, READS, REQUESTS, ROUND_TRIP, SYNCS,
-    TIME_PROBLEM, TWINS, failures,
+    CLOCK, COMMITTED, CORRUPTIONS, DAMAGED, DISK, DIVERGED, DURATION, ELECTIONS, FEED_LAG,
+    FOREIGN_PEERS, FREE, FULL, IN_DOUBT_AGE, IS_LEADER, LEVEL0, MARGIN, PEER_UP, READS, REQUESTS,
+    ROUND_TRIP, SYNCS, TIME_PROBLEM, TWINS, failures,
 };
 
 /// Rules, each with its name, severity, the time for which it must hold, its query and its summary.
@@ -73,7 +73,7 @@ pub(super) fn rules() -> String {
             "{FULL} == 1",
             "The disk of {{ $labels.instance }} is full.";
         KvDataDamaged: warning after "0m",
-            "max_over_time({DAMAGED}[1h]) == 1",
+            "max_over_time({DAMAGED}[1h]) == 1 or increase({CORRUPTIONS}[1h]) > 0",
             "{{ $labels.instance }} detected data corruption in the last hour.";
         KvReplicasDiffer: critical after "0m",
             "{DIVERGED} > 0",

@@ -242,7 +242,10 @@ metrics! {
         |it, _| one(it.report.host.data_bytes);
     DAMAGED: GAUGE "kv_storage_damaged" [],
         "1 from the detection of corruption until it is repaired.",
-        |it, _| one(it.status.damage.is_some());
+        |it, _| one(it.status.damage.is_some() || !it.report.corrupt.is_empty());
+    CORRUPTIONS: COUNTER "kv_storage_corruptions_total" [],
+        "Times the node has found a corrupt file in its LSM tree.",
+        |it, _| one(it.report.corruption_count);
     TABLES: GAUGE "kv_lsm_size_bytes" ["level"],
         "Size of the SSTables on each level of the LSM tree.",
         |_, counters| each(counters.disk.tree().level_bytes.into_iter().enumerate());

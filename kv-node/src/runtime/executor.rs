@@ -33,7 +33,7 @@ use kv_types::access::Access;
 use kv_types::cluster::ClusterMap;
 use kv_types::cluster_time::{LAG_WARNING, period};
 use kv_types::id::{ClusterId, NodeId, RequestHandle, ShardId, Term};
-use kv_types::storage::{StorageDamage, StorageReply, StorageRequest};
+use kv_types::storage::{Reopen, StorageReply, StorageRequest};
 use kv_types::time::Instant;
 use kv_types::wire::{ClientReply, LocalIdentity, PeerFrame, Refusal};
 use tokio::sync::{OwnedSemaphorePermit, mpsc, oneshot, watch};
@@ -175,7 +175,7 @@ pub(crate) struct Executor {
     /// None only while the data directory is reopened.
     disk: Option<Disk>,
     /// Damage that makes a reopening necessary, if there is any.
-    damage: Option<StorageDamage>,
+    damage: Option<Reopen>,
     /// The member that has found the data directory stale, which ends the process.
     refused_by: Option<NodeId>,
     links: Links,
@@ -458,24 +458,21 @@ impl Executor {
         }
     }
 
-    /// Closes the store, sets damaged data aside, and continues with a new node. Returns the
+    /// Closes the store, opens it again, and continues with a new node. Returns the
     /// channel for the answers of the new store.
-    fn reopen(
-        &mut self,
-        damage: StorageDamage,
-    ) -> Result<mpsc::UnboundedReceiver<Answers>, NodeError> {
+    fn reopen(&mut self, reason: Reopen) -> Result<mpsc::UnboundedReceiver<Answers>, NodeError> {
         self.store_runs(true);
         self.disk.take().into_iter().for_each(Disk::close);
         self.answers.clear();
         let node = self.node.identity().node;
         // The new node knows nothing of these requests, and would never answer them.
         for handle in self.waiting.iter().map(|(handle, _)| *handle).collect::<Vec<_>>() {
-            let refusal = Refusal::Damaged { node, damage: damage.clone() };
+            let refusal = Refusal::Damaged { node, damage: reason.damage().clone() };
             self.reply(handle, ClientReply::Refused(refusal));
         }
         let (sender, stored) = mpsc::unbounded_channel();
         let shared = (Arc::clone(&self.reply_budget), Arc::clone(&self.disk_metrics));
-        let (recovered, disk) = disk::open(&self.settings, sender, shared, Some(damage))?;
+        let (recovered, disk) = disk::open(&self.settings, sender, shared, Some(reason))?;
         self.disk = Some(disk);
         let config = self.settings.config_of(&recovered.identity);
         let start = self.clock.node_start(random::number()?);
@@ -635,6 +632,20 @@ impl Executor {
                  aside. It does not count toward quorums until it is rebuilt from the other nodes. Check \
                  the drive"
             ),
+            Event::Interrupted(damage) => tracing::warn!(
+                "{me}: {damage}; a write needs that block, so the node restarts from its log. It keeps its data"
+            ),
+            Event::CorruptionFound { damage, ranges } if ranges.is_empty() => {
+                tracing::error!(
+                    "{me}: {damage}; no key is affected, and the file is written anew. Check the drive"
+                )
+            }
+            Event::CorruptionFound { damage, ranges } => tracing::error!(
+                "{me}: {damage}; fetching {} from the other replicas{}. Check the drive",
+                ranges[0],
+                if ranges.len() > 1 { ", and more" } else { "" }
+            ),
+            Event::CorruptionRepaired => tracing::warn!("{me} has repaired its corrupt data"),
             Event::Repaired => tracing::warn!(
                 "{me} has rebuilt its data from the other nodes; the corrupt copy is removed"
             ),

@@ -177,7 +177,7 @@ impl Cluster {
                 }
                 Output::Event(_) | Output::Connect { .. } => continue,
                 Output::SendTo(address, _) => bail!("a second process at {address}"),
-                Output::Reopen(damage) => bail!("{damage}"),
+                Output::Reopen(reason) => bail!("{}", reason.damage()),
             };
             let (at, bytes) = (self.now + self.shape.delay, wire::encode(&frame));
             self.network.push_back(Packet { at, from: number, to, bytes });

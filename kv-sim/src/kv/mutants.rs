@@ -400,6 +400,8 @@ pub(super) const ALL: &[Mutant] = mutants! {
     Storage::BloomFalseNegative: "storage/torn-writes", 0, "same-states";
     Storage::ChecksumIgnoredInCompaction: "storage/compacted-rot", 22, "durability";
     Storage::ScrubSkipsLastLevel: "storage/cold-rot", 0, "convergence";
+    Storage::CorruptBlockEndsStore: "storage/corrupt-all", 0, "keeps-data";
+    Storage::RepairWithoutTombstones: "storage/corrupt-majority", 0, "durability";
     Storage::SnapshotWithoutSessions: "zoo/snapshots", 0, "same-states";
     Storage::VersionCollectedUnderAReader: "zoo/transactions", 3, "strict-serializability";
     Storage::SecondSyncTrusted: "storage/failed-sync", 0, "false-damage";

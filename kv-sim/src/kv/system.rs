@@ -228,12 +228,25 @@ impl KvSystem {
         self.groups.iter().any(|group| group.deployment.is_some())
     }
 
-    /// A server may call its data damaged only if its disk was.
+    /// A server may call its data damaged only if its disk was, and must not give up more than is.
     fn check_damage(&self, server: ProcessId, event: &Event) -> Result<(), Violation> {
         match event {
-            Event::Damaged(damage) if self.disks[&server].counters().bits_rotten == 0 => {
+            Event::Damaged(damage)
+            | Event::Interrupted(damage)
+            | Event::CorruptionFound { damage, .. }
+                if self.disks[&server].counters().bits_rotten == 0 =>
+            {
                 let detail = format!("{server} reports corruption on a healthy disk: {damage}");
                 Err(Violation { check: "false-damage", detail })
+            }
+            // Eventual keyspaces and release 0.5.0 know no other repair.
+            Event::Damaged(damage)
+                if self.scenario.rots_only_tables
+                    && !self.scenario.is_eventual()
+                    && self.upgrader().is_none() =>
+            {
+                let detail = format!("{server} gives up all its data for one table: {damage}");
+                Err(Violation { check: "keeps-data", detail })
             }
             _ => Ok(()),
         }
@@ -390,6 +403,7 @@ impl System for KvSystem {
             calendar: self.calendar.clone(),
             has_users: self.groups[0].workload.has_users(),
             is_observed: self.observer.is_some(),
+            replay_count: 0,
             release,
             releases: self.releases.clone(),
             cluster: self.scenario.cluster.clone(),
@@ -577,7 +591,7 @@ impl System for KvSystem {
     }
 
     fn rot(&mut self, server: ProcessId, rng: &mut Rng) -> Option<String> {
-        disks::rot(&self.disks[&server], rng)
+        disks::rot(&self.disks[&server], self.scenario.rots_only_tables, rng)
     }
 
     fn set_full(&mut self, server: ProcessId, is_full: bool, rng: &mut Rng) {
@@ -651,6 +665,9 @@ impl System for KvSystem {
 
     fn converged(&self, world: &World<'_, Self>) -> Result<(), String> {
         if self.scenario.expect == Expect::Refusal {
+            if self.scenario.rots_only_tables {
+                judge::repaired_if_possible(world)?;
+            }
             return judge::refused(world);
         }
         // An application may leave TTLs and leases behind, so its cluster need never become idle.

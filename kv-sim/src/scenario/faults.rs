@@ -54,6 +54,7 @@ const ROLES: [(&str, Victim); 4] = [
 pub(crate) struct Declared {
     pub(crate) faults: Vec<FaultSpec>,
     pub(crate) is_operator_careless: bool,
+    pub(crate) rots_only_tables: bool,
     pub(crate) aim: Option<Aim>,
 }
 
@@ -103,10 +104,14 @@ pub(crate) fn read(
         rate: rate(reader, 0.05, 1.0),
         delay_max: milliseconds(reader, "delay_max_ms", 50.0),
     }));
-    faults.extend(reader.table("bit-rot", |reader| FaultSpec::BitRot {
-        interval: interval(reader, 10.0),
-        downtime: seconds(reader, "downtime_seconds", 1.0),
-        victims: reader.choice("servers", Victims::Minority, &VICTIMS),
+    let mut rots_only_tables: bool = false;
+    faults.extend(reader.table("bit-rot", |reader| {
+        let (interval, downtime) =
+            (interval(reader, 10.0), seconds(reader, "downtime_seconds", 1.0));
+        let choices = [VICTIMS.as_slice(), &[("majority", Victims::Majority)]].concat();
+        let victims: Victims = reader.choice("servers", Victims::Minority, &choices);
+        rots_only_tables = reader.choice("files", false, &[("all", false), ("sstables", true)]);
+        FaultSpec::BitRot { interval, downtime, victims }
     }));
     faults.extend(reader.table("disk-full", |reader| FaultSpec::DiskFull {
         interval: interval(reader, 10.0),
@@ -164,7 +169,7 @@ pub(crate) fn read(
         duration: seconds(reader, "duration_seconds", 4.0),
     }));
     check_nodes(reader, &faults, cluster.nodes);
-    Declared { faults, is_operator_careless, aim }
+    Declared { faults, is_operator_careless, rots_only_tables, aim }
 }
 
 fn exchange(reader: &mut Reader<'_>) -> FaultSpec {

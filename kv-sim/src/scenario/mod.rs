@@ -102,6 +102,8 @@ pub struct Scenario {
     pub faults: Vec<FaultSpec>,
     /// True if the operator who changes the members makes mistakes, and forces changes.
     pub is_operator_careless: bool,
+    /// True if `bit-rot` spares the WAL.
+    pub rots_only_tables: bool,
     /// The same scenario with `cluster.fewer_nodes`, for half of the seeds.
     pub smaller: Option<Box<Self>>,
     /// The file, if it has choices that are still open.
@@ -366,7 +368,7 @@ impl Scenario {
             );
         }
         let has_spares = reader.has_in("cluster", "spares");
-        let faults::Declared { faults, is_operator_careless, aim } =
+        let faults::Declared { faults, is_operator_careless, rots_only_tables, aim } =
             section(&mut reader, "faults", |reader| {
                 faults::read(reader, &cluster, has_spares, &checks)
             });
@@ -420,6 +422,7 @@ impl Scenario {
             disk_space,
             faults,
             is_operator_careless,
+            rots_only_tables,
             never,
             answer_time,
             messages_max,

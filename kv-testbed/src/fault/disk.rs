@@ -64,6 +64,7 @@ impl Nemesis {
             self.chosen.truncate(match victims {
                 Victims::One => 1,
                 Victims::Minority => (count.saturating_sub(1) / 2).max(1),
+                Victims::Majority => count / 2 + 1,
                 Victims::All => count,
             });
         }
@@ -85,7 +86,9 @@ impl Nemesis {
     /// Fills one disk, or, where all disks may be struck, every disk half of the time.
     pub(super) fn disk_full(&mut self, view: &View, duration: u64, victims: Victims) -> Strike {
         let struck = match victims {
-            Victims::One | Victims::Minority => vec![self.one_of_chosen(view, victims)],
+            Victims::One | Victims::Minority | Victims::Majority => {
+                vec![self.one_of_chosen(view, victims)]
+            }
             Victims::All => {
                 let count = view.running.len();
                 let one = self.rng.index(count) as u16;

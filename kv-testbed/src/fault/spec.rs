@@ -225,6 +225,8 @@ pub enum Victims {
     All,
     /// The same one all the time: a minority of each shard, also if shards are not on all servers.
     One,
+    /// The same bare majority all the time.
+    Majority,
 }
 
 /// Ways to divide the servers by a partition.

@@ -21,6 +21,7 @@ fn among(victims: Victims) -> &'static str {
     match victims {
         Victims::One => "always the same server",
         Victims::Minority => "a server of a fixed minority",
+        Victims::Majority => "a server of a fixed majority",
         Victims::All => "any server",
     }
 }

@@ -2,6 +2,7 @@
 
 mod commands;
 mod copies;
+mod corruption;
 mod options;
 mod partial;
 mod process;

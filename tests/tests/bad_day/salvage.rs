@@ -16,6 +16,7 @@ use kv_types::ring::shard_of;
 use kv_types::txn::{Age, Part, TxnId, TxnWrite};
 use kv_types::wire::{self, ClientReply, ClientRequest, Frame, RequestFrame, TxnReply, TxnRequest};
 
+use super::corruption::{flushed_table, value};
 use super::{add_root, unreplicated};
 
 /// Salvages the directory of the first node. Returns the warnings, and a new cluster with the keys.
@@ -117,35 +118,28 @@ fn one_directory_of_three_gives_all_types_and_keyspaces_and_whole_transactions()
 #[test]
 fn a_node_that_has_set_its_corrupt_data_aside_gives_all_keys_but_those_of_the_block() {
     let mut lost = Cluster::builder(1).options(&["--shards", "1", "--memory", "512MiB"]).start();
-    let value = |number: u32| {
-        (0..150).map(move |part: u32| (number * 150 + part).wrapping_mul(2_654_435_761).to_string())
-    };
-    let value = |number: u32| value(number).collect::<String>();
     let fields: String =
         (0..1_000).map(|number| format!("hash set big f{number} {}\n", value(number))).collect();
     let rows: String = (0..2_000).map(|number| format!("k{number},{}\n", value(number))).collect();
     lost.kv("batch --timeout 60").input(fields).succeeds();
     lost.kv("import - --no-header --timeout 60").input(rows).succeeds();
     let before = lost.kv("export").succeeds().stdout;
-    // An idle node flushes. The strings come first in the table, and the nodes of the hash last.
-    let tables =
-        || fs::read_dir(lost.data_dir(0).join("tree")).unwrap().map(|entry| entry.unwrap().path());
-    let is_complete = |path: &_| {
-        fs::read(path).is_ok_and(|bytes| {
-            bytes.rchunks(48).next().is_some_and(|footer| footer.starts_with(b"KVTT"))
-        })
-    };
-    let table = wait::until("the keys are flushed", || tables().find(is_complete));
+    // The strings come first in the table, and the nodes of the hash last.
+    let table = flushed_table(&lost, 0);
     lost.stop(0);
     let mut bytes = fs::read(&table).unwrap();
     let size = bytes.len();
     [size / 10, size * 9 / 10].into_iter().for_each(|offset| bytes[offset] ^= 1);
     fs::write(&table, bytes).unwrap();
+    // Only a corrupt WAL makes the node give up all of its data.
+    let files = fs::read_dir(lost.data_dir(0)).unwrap().map(|entry| entry.unwrap().path());
+    let segment =
+        files.filter(|path| path.extension().is_some_and(|it| it == "log")).max().unwrap();
+    let mut bytes = fs::read(&segment).unwrap();
+    bytes[200] ^= 1;
+    fs::write(&segment, bytes).unwrap();
     lost.restart(0);
-    wait::until("the node has given up its data", || {
-        lost.kv("export --timeout 1").output();
-        (!table.exists()).then_some(())
-    });
+    wait::until("the node has given up its data", || (!table.exists()).then_some(()));
     lost.kill(0);
     let doctor = build::kv_node()
         .args(["doctor", "--skip-probe", "--data-dir"])

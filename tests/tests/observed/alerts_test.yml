@@ -116,6 +116,12 @@ tests:
   - {<<: *fires, exp_samples: [{labels: '{alertname="KvDataDamaged"}', value: 1}]}
 - interval: 1m
   input_series:
+  - {series: 'kv_storage_corruptions_total', values: 0x30 1x30}
+  promql_expr_test:
+  - *quiet
+  - {<<: *fires, exp_samples: [{labels: '{alertname="KvDataDamaged"}', value: 1}]}
+- interval: 1m
+  input_series:
   - {series: 'kv_copies_refused', values: 0x30 1x30}
   promql_expr_test:
   - *quiet

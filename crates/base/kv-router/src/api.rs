@@ -267,7 +267,9 @@ pub enum RouterOutput {
 fn unavailable(last: Option<&Refusal>) -> String {
     const TIMED_OUT: &str = "no node could serve the request in time";
     match last {
-        Some(Refusal::Other { code: Refusal::NO_REPLICA, text, .. }) => text.clone(),
+        Some(Refusal::Other { code: Refusal::NO_REPLICA | Refusal::CORRUPT, text, .. }) => {
+            text.clone()
+        }
         Some(last) => format!("{TIMED_OUT} (last response: {last})"),
         None => TIMED_OUT.into(),
     }

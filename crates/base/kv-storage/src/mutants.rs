@@ -88,6 +88,14 @@ mutants! {
     NewerTableRemovedFirst: "newer-table-removed-first",
     /// The estimate of a table's garbage leaves out versions that newer ones have replaced.
     ReplacedVersionsNotCounted: "replaced-versions-not-counted",
+    /// A corrupt block is rebuilt from a replica that has not applied all of its rows yet.
+    RepairFromOlderCopy: "repair-from-older-copy",
+    /// A merge that has passed a corrupt block does not go back for the rows that replace it.
+    MergeSkipsRepairedRows: "merge-skips-repaired-rows",
+    /// A rebuilt block lacks the tombstones that the other replica has dropped, so that deleted keys come back.
+    RepairWithoutTombstones: "repair-without-tombstones",
+    /// Any corrupt block makes a node give up its whole store.
+    CorruptBlockEndsStore: "corrupt-block-ends-store",
 }
 
 impl Mutant {

@@ -9,9 +9,8 @@
 //! A cycle takes half of the time within which everything must be read. That leaves room for a
 //! store that grows, for restarts, and for a driver that is late.
 //!
-//! **What this leaves out:** the file `IDENTITY`, which is read at the start only; and repair. No
-//! request has met the damage that is found here, so the node chooses the moment at which it gives
-//! the data up ([`StorageReply::Decayed`]).
+//! **What this leaves out:** the file `IDENTITY`, which is read at the start only; and the repair of the log, for which
+//! the node gives up its data at a moment of its choice ([`StorageReply::Decayed`]).
 //!
 //! [`Engine::scrub`]: crate::engine::Engine::scrub
 //! [`Log::scrub`]: crate::log::Log::scrub

@@ -1,7 +1,8 @@
 //! Opening a data directory.
 //!
 //! The log and the applied state are opened separately, and then compared ([`recovered`]): the log
-//! must continue the applied state. If something is damaged, the whole store is set aside
+//! must continue the applied state. Corrupt SSTables are left to the engine. If the log or the manifest is damaged,
+//! the whole store is set aside
 //! ([`aside`]), and the node starts with an empty store, in another life, and is told of the damage
 //! ([`Recovered::damage`]). A damaged store that belongs to no cluster is not set aside, because no
 //! other node could repair it; the node reports the damage.
@@ -22,7 +23,7 @@ use std::sync::Arc;
 use kv_types::cluster::Identity;
 use kv_types::id::{Incarnation, NodeId};
 use kv_types::level::FormatLevel;
-use kv_types::storage::{Recovered, StorageDamage};
+use kv_types::storage::{Recovered, Reopen, StorageDamage};
 
 use crate::engine::{ClosedEngine, Engine, TREE_FOLDER, damage_of, unknown_entry};
 use crate::identity::{self, IdentityError, IdentityFile};
@@ -53,8 +54,8 @@ pub struct OpenOptions {
     pub tree: TreeOptions,
     /// Tables of which the files may be open at once. The others are opened when they are read.
     pub table_files_max: usize,
-    /// Damage that a node on this directory has found since it was opened.
-    pub damage: Option<StorageDamage>,
+    /// Set if a node on this directory has asked for it to be opened again.
+    pub reopen: Option<Reopen>,
 }
 
 impl OpenOptions {
@@ -71,7 +72,7 @@ impl OpenOptions {
             log_segment_bytes: SEGMENT_BYTES,
             tree: TreeOptions::new(0),
             table_files_max: TABLE_FILES_MAX,
-            damage: None,
+            reopen: None,
         }
     }
 }
@@ -169,8 +170,12 @@ pub fn open(vfs: Arc<dyn Vfs>, options: OpenOptions) -> Result<Opened, OpenError
     let vfs: Arc<dyn Vfs> = Arc::new(PooledVfs::new(vfs, options.table_files_max));
     let locks = Locks::take(&*vfs).map_err(lock_error)?;
     let parts = Parts { vfs: &vfs, segment_bytes: options.log_segment_bytes, tree: options.tree };
+    let told: Option<StorageDamage> = match &options.reopen {
+        Some(Reopen::Rebuild(damage)) => Some(damage.clone()),
+        Some(Reopen::Replay(_)) | None => None,
+    };
     // A node that reports damage had the store open, and so knew every version in it.
-    let read = |identity: &Identity| match options.damage.is_some() && identity.cluster.is_some() {
+    let read = |identity: &Identity| match told.is_some() && identity.cluster.is_some() {
         true => Ok(None),
         false => parts.read(identity),
     };
@@ -186,7 +191,12 @@ pub fn open(vfs: Arc<dyn Vfs>, options: OpenOptions) -> Result<Opened, OpenError
             (identity, closed, lock)
         }
     };
-    let opened = parts.open_or_set_aside(&Arc::new(lock), identity, closed, options.damage)?;
+    let mut opened = parts.open_or_set_aside(&Arc::new(lock), identity, closed, told)?;
+    if let Some(Reopen::Replay(_)) = options.reopen {
+        let groups = opened.recovered.groups.iter();
+        let last = groups.filter_map(|(shard, it)| Some((*shard, it.entries.last()?.id.index)));
+        opened.engine.expect_corruption_until(last.collect());
+    }
     Ok(Opened { lock_gap, ..opened })
 }
 

@@ -3,6 +3,8 @@
 use core::mem;
 
 use kv_types::id::{LogIndex, NodeId, ShardId};
+use kv_types::storage::StorageRequest;
+use kv_types::wire::repair::RepairMessage;
 use kv_types::wire::{
     Confirmation, ForwardMessage, OracleMessage, PeerFrame, PeerMessage, RaftMessage, TxnMessage,
 };
@@ -83,6 +85,16 @@ impl Node {
             PeerMessage::Snapshot(message) => {
                 self.snapshots.on_message(&mut self.core, from, message)
             }
+            PeerMessage::Repair(message) => match *message {
+                RepairMessage::Fetch(range) => {
+                    let request = StorageRequest::CopyRange { to: from, range };
+                    self.core.outbox.push(Output::Store(request));
+                }
+                RepairMessage::Copy(copy) => self.range_repair.on_copy(&mut self.core, copy),
+                RepairMessage::WantSnapshot(shard) => {
+                    self.snapshots.requests.on_request(&mut self.core, from, shard)
+                }
+            },
             PeerMessage::Forward(ForwardMessage::Request { boot, number, request }) => {
                 self.execute(ReplyTo::Node { node: from, boot, number }, request);
             }
@@ -135,8 +147,9 @@ impl Node {
                 self.quarantine(shard, verdict);
             }
             // A store that falls behind would fill the memory. The leader sends the entries again.
-            PeerMessage::Raft { message: RaftMessage::Append { entries, .. }, .. }
-                if !entries.is_empty() && self.core.is_store_behind() => {}
+            PeerMessage::Raft { message: RaftMessage::Append { entries, .. }, shard }
+                if !entries.is_empty()
+                    && (self.core.is_store_behind() || self.core.is_stalled_for_long(shard)) => {}
             PeerMessage::Raft { shard, message } => {
                 if matches!(message, RaftMessage::Append { .. }) {
                     self.core.add_empty_replica(shard);

@@ -6,7 +6,7 @@ use alloc::vec::Vec;
 
 use kv_types::cluster::ClusterMap;
 use kv_types::id::{LogIndex, NodeId, ShardId};
-use kv_types::storage::{HardState, RecoveredGroup, StorageDamage, StorageReply};
+use kv_types::storage::{HardState, RecoveredGroup, Reopen, StorageDamage, StorageReply};
 use kv_types::wire::{ClientReply, MapMessage, PeerFrame, PeerMessage, Refusal};
 
 use crate::gossip::GossipMessage;
@@ -168,6 +168,11 @@ impl Node {
 
     /// Gives up everything that depends on stored data.
     pub(crate) fn become_suspect(&mut self, damage: StorageDamage) {
+        self.stop_and_reopen(Reopen::Rebuild(damage));
+    }
+
+    pub(super) fn stop_and_reopen(&mut self, reopen: Reopen) {
+        let damage: StorageDamage = reopen.damage().clone();
         mark!(DamageFound);
         let wishes = handover::last_wishes(&mut self.core);
         self.core.outbox.drop_messages();
@@ -180,9 +185,12 @@ impl Node {
             waiters.into_iter().for_each(|reply_to| self.core.refuse_damaged(reply_to));
         }
         self.stop_taking_part();
-        self.core.outbox.push(Output::Event(Event::Damaged(damage.clone())));
+        self.core.outbox.push(Output::Event(match reopen {
+            Reopen::Rebuild(_) => Event::Damaged(damage),
+            Reopen::Replay(_) => Event::Interrupted(damage),
+        }));
         if self.core.identity.cluster.is_some() {
-            self.core.outbox.push(Output::Reopen(damage));
+            self.core.outbox.push(Output::Reopen(reopen));
         }
     }
 

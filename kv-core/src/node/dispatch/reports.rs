@@ -11,7 +11,7 @@ use kv_types::lease;
 use kv_types::machine::LocalSummary;
 use kv_types::status::{ShardStatus, Status};
 use kv_types::time::Instant;
-use kv_types::wire::ClientReply;
+use kv_types::wire::{ClientReply, Refusal};
 
 use crate::node::Node;
 use crate::node::members::gossip;
@@ -23,6 +23,8 @@ use crate::observe::{
 
 /// The most requests that a report shows while they still wait.
 const WAITING_MAX: usize = 8;
+/// The most corrupt ranges that it shows.
+const CORRUPT_RANGES_MAX: usize = 100;
 
 impl Node {
     /// The counts since the node started.
@@ -82,7 +84,14 @@ impl Node {
         report.zones = Some(self.zones()).filter(|zones| zones.version.0 > 0).cloned();
         report.demotion = self.demotion();
         report.time = self.oracle.time(&self.core).map(|time| time.health());
-        report.diverged = shards.filter(|shard| self.core.check_states(*shard).is_err()).collect();
+        let has_diverged = |shard: &ShardId| {
+            matches!(self.core.check_states(*shard), Err(Refusal::Diverged { .. }))
+        };
+        report.diverged = shards.filter(has_diverged).collect();
+        let corrupt = self.core.corruption.ranges.iter().take(CORRUPT_RANGES_MAX);
+        report.corrupt = corrupt.map(|range| range.to_string()).collect();
+        report.stalled = self.core.corruption.stalled.clone();
+        report.corruption_count = self.core.corruption_count;
         report
     }
 

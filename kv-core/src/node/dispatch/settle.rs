@@ -8,7 +8,7 @@ use kv_types::wire::ClientReply;
 use crate::node::contact::{confirm, silence};
 use crate::node::members::{formation, gossip, handover, map, zones};
 use crate::node::reads::safe_time;
-use crate::node::repair::damage;
+use crate::node::repair::{damage, ranges};
 use crate::node::shared::outbox::Sender;
 use crate::node::shared::replica::{Replica, Reported};
 use crate::node::timestamps::asking;
@@ -123,6 +123,7 @@ impl Node {
         gossip::on_timeout(&mut self.core);
         self.rights.on_timeout(&mut self.core);
         silence::on_deadlines(&mut self.core);
+        self.repair_ranges();
         let has_shared_cells = self.eventual.has_shared_cells(&self.core);
         if let Some(damage) = self.latent_damage.on_timeout(&mut self.core, has_shared_cells) {
             self.become_suspect(damage);
@@ -130,6 +131,18 @@ impl Node {
         self.sweeps.on_timeout(&mut self.core);
         if self.eventual.tick_at.is_some_and(|at| at <= self.core.now) {
             self.eventual.tick(&mut self.core);
+        }
+    }
+
+    /// Repeats the requests for corrupt rows. Gossip sees to it that a timer fires often enough.
+    fn repair_ranges(&mut self) {
+        if !self.core.corruption.is_unrepaired {
+            return;
+        }
+        self.range_repair.ask(&mut self.core);
+        self.snapshots.requests.ask(&mut self.core);
+        if let Some(damage) = ranges::needs_rebuild(&self.core) {
+            self.latent_damage.on_found(&mut self.core, damage);
         }
     }
 

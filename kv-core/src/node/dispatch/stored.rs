@@ -7,10 +7,11 @@ use kv_types::id::{LogId, LogIndex, RequestHandle, ShardId, Timestamp};
 use kv_types::level::FormatLevel;
 use kv_types::op::{Page, WriteResult};
 use kv_types::read::Answer;
-use kv_types::storage::{Outcome, ReadError, StateHash, StorageReply};
+use kv_types::storage::{Outcome, ReadError, Reopen, StateHash, StorageReply};
 use kv_types::txn::{AbortReason, TxnOutcome};
 use kv_types::values::{ErrorKind, ValueError};
-use kv_types::wire::{ClientReply, Refusal, RefusalClass, TxnReply};
+use kv_types::wire::repair::RepairMessage;
+use kv_types::wire::{ClientReply, PeerMessage, Refusal, RefusalClass, TxnReply};
 
 use crate::node::members::{admin, formation, handover, map};
 use crate::node::reads::at_leader;
@@ -44,6 +45,7 @@ impl Node {
                     replica.summary = summary;
                 }
                 self.on_applied(shard, applied, outcomes, states);
+                self.range_repair.on_applied(&mut self.core, shard);
                 self.blocking.feeds.on_applied(&mut self.core, shard);
                 self.blocking.revisions.on_applied(&mut self.core, shard);
             }
@@ -67,6 +69,17 @@ impl Node {
             }
             StorageReply::Damaged(damage) => self.become_suspect(damage),
             StorageReply::Decayed(damage) => self.latent_damage.on_found(&mut self.core, damage),
+            StorageReply::Interrupted(damage) => self.stop_and_reopen(Reopen::Replay(damage)),
+            StorageReply::Corruption(report) => {
+                self.range_repair.on_report(&mut self.core, *report);
+                self.snapshots.requests.ask(&mut self.core);
+            }
+            StorageReply::RangeCopied { to, copy } => {
+                if self.core.links.contains_key(&to) {
+                    let message = RepairMessage::Copy(*copy);
+                    self.core.outbox.send(to, PeerMessage::Repair(message.into()));
+                }
+            }
             StorageReply::IdentityStored { lock } => {
                 self.upgrade.lock = lock;
                 if formation::on_identity_stored(&mut self.core) {
@@ -180,6 +193,9 @@ impl Node {
                 ClientReply::Refused(named.map_or(Refusal::Overloaded, |read| {
                     Refusal::SnapshotTooOld { at: read.query.at, oldest }
                 }))
+            }
+            Err(ReadError::Corrupt(range)) => {
+                ClientReply::Refused(self.core.corrupt(&range, RefusalClass::AgainHere))
             }
             Err(ReadError::NoRoom) => ClientReply::Refused(Refusal::Overloaded),
             Err(error @ ReadError::NotApplied { .. }) => {

@@ -1,11 +1,10 @@
 //! Damage in data that no request has needed yet.
 //!
-//! The store reads all its data from time to time, and so finds damage early
-//! ([`StorageReply::Decayed`](kv_types::storage::StorageReply::Decayed)). Until a request needs the
-//! lost data, the node can serve the rest and keep its promises. But its repair begins by giving up
-//! all its data ([`damage`](super::damage)). If two nodes of three did that at the same time, their
-//! shards would be lost, even if each had lost only a little. So the node waits until the others
-//! can do without it.
+//! The scrub finds damage in the WAL early ([`StorageReply::Decayed`](kv_types::storage::StorageReply::Decayed)), and
+//! some corrupt blocks cannot be [repaired by range](super::ranges). Until a request needs the lost data, the node can
+//! serve the rest and keep its promises. But its repair begins by giving up all its data ([`damage`](super::damage)).
+//! If two nodes of three did that at the same time, their shards would be lost, even if each had lost only a little. So
+//! the node waits until the others can do without it.
 //!
 //! They can if for every shard in which the node votes
 //!

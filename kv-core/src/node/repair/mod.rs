@@ -1,10 +1,12 @@
 //! Damaged data.
 //!
-//! [`damage`] handles damage that a request has met, [`latent`] damage that the store found early, and [`divergence`]
-//! replicas whose states differ.
+//! [`ranges`] repairs corrupt blocks of SSTables. [`damage`] handles other damage that a request has met, [`latent`]
+//! damage that the store found early, and [`divergence`] replicas whose states differ.
 //!
-//! **May touch:** the hashes of replicas, and the identity. The dispatchers give up what is damaged.
+//! **May touch:** the hashes of replicas, whether they apply, and the identity. The dispatchers give up what is
+//! damaged.
 
 pub(super) mod damage;
 pub(super) mod divergence;
 pub(super) mod latent;
+pub(super) mod ranges;

@@ -98,6 +98,7 @@ impl Core {
         op: &WriteOp,
     ) -> Result<(), Refusal> {
         self.check_place(shard, epoch, op.key())?;
+        self.check_intact(shard, op.key())?;
         match op {
             WriteOp::Put { .. }
             | WriteOp::Delete { .. }
@@ -344,11 +345,12 @@ impl Core {
         })
     }
 
-    /// Refuses requests for a shard whose right state is unknown.
+    /// As leader: refuses requests for a shard whose right state is unknown, or that applies nothing.
     pub(crate) fn check_states(&self, shard: ShardId) -> Result<(), Refusal> {
         let replica = self.replicas.get(&shard).filter(|replica| replica.is_leader());
-        match replica.and_then(|replica| replica.states.undecided()) {
-            Some(index) => Err(Refusal::Diverged { shard, index }),
+        match replica.map(|replica| replica.states.undecided()) {
+            Some(Some(index)) => Err(Refusal::Diverged { shard, index }),
+            Some(None) => self.check_not_stalled(shard),
             None => Ok(()),
         }
     }

@@ -123,6 +123,7 @@ impl Core {
         self.disk.lacks_room()
             || self.disk.is_slow(self.now)
             || self.identity.repair.is_some()
+            || !self.corruption.stalled.is_empty()
             || self.faster_peer.is_some()
             || self.is_stopping
     }

@@ -12,6 +12,7 @@
 pub(super) mod batches;
 pub(super) mod checks;
 pub(super) mod clocks;
+mod corruption;
 pub(super) mod deferral;
 pub(super) mod disk;
 pub(super) mod echo;
@@ -155,12 +156,15 @@ pub(super) struct Core {
     pub(super) unapplied: Backlog,
     /// The space and the speed of the own disk.
     pub(super) disk: Disk,
+    /// The store's last report of corrupt blocks.
+    pub(super) corruption: kv_types::wire::repair::Corruption,
 
     // Figures for observers.
     /// The times of requests.
     pub(super) recorder: Recorder,
     pub(super) log_counters: LogCounters,
     pub(super) ignored_frame_count: u64,
+    pub(super) corruption_count: u64,
     pub(super) host: Host,
 }
 
@@ -210,9 +214,11 @@ impl Core {
             unwritten: Backlog::default(),
             unapplied: Backlog::default(),
             disk: Disk::new(),
+            corruption: Default::default(),
             recorder: Recorder::new(now),
             log_counters: LogCounters::default(),
             ignored_frame_count: 0,
+            corruption_count: 0,
             host: Host::default(),
             rng,
             config,

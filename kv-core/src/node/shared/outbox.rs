@@ -6,6 +6,7 @@ use core::mem;
 
 use kv_types::eventual::Cells;
 use kv_types::id::{AppendId, ClusterId, Incarnation, NodeId};
+use kv_types::wire::repair::RepairMessage;
 use kv_types::wire::{MapMessage, PeerFrame, PeerMessage, RaftMessage, SnapshotMessage};
 
 use crate::gossip::MESSAGE_BYTES_MAX;
@@ -46,7 +47,8 @@ impl Outbox {
             &message,
             PeerMessage::Raft { message: RaftMessage::Append { .. }, .. }
                 | PeerMessage::Snapshot(SnapshotMessage::Chunk { .. })
-        ) || matches!(&message, PeerMessage::Eventual(it) if it.cells().is_some());
+        ) || matches!(&message, PeerMessage::Eventual(it) if it.cells().is_some())
+            || matches!(&message, PeerMessage::Repair(it) if matches!(**it, RepairMessage::Copy(_)));
         let at = self.lanes.binary_search_by_key(&to, |(peer, _)| *peer).unwrap_or_else(|at| {
             self.lanes.insert(at, (to, Default::default()));
             at
@@ -154,6 +156,7 @@ fn size(message: &PeerMessage) -> usize {
         | PeerMessage::Zones(_)
         | PeerMessage::Diverged { .. } => 64,
         PeerMessage::Eventual(message) => 64 + message.cells().map_or(0, Cells::size),
+        PeerMessage::Repair(message) => kv_types::codec::encoded_bytes(message),
         PeerMessage::Probe(probe) => 64 + probe.padding.len(),
         PeerMessage::Gossip(_) => MESSAGE_BYTES_MAX,
     }

@@ -1,5 +1,5 @@
 //! Transfer of snapshots, from a leader to a member that needs entries which no log holds any
-//! longer.
+//! longer, or that is [stalled].
 //!
 //! The leader's store pins the applied state and reads it in numbered chunks. The receiver's store
 //! stages and acknowledges them in order. Only a [`window`] of chunks is on its way, so no node
@@ -16,6 +16,7 @@
 //! **May touch:** the logs of all replicas, and the state of one that sends or receives; it may create an empty one.
 
 mod retention;
+mod stalled;
 mod window;
 
 use alloc::collections::BTreeMap;
@@ -47,6 +48,7 @@ const PATIENCE_HEARTBEATS: u32 = 3;
 pub(crate) struct Snapshots {
     sending: BTreeMap<(ShardId, NodeId), Sending>,
     receiving: SortedMap<ShardId, Receiving>,
+    pub(super) requests: stalled::SnapshotRequests,
     pub(super) retention: Retention,
 }
 
@@ -136,14 +138,18 @@ impl Snapshots {
         }
         let Some(replica) = core.replicas.get(&shard) else { return };
         // The sender has failed, and the log of a later leader has brought the entries instead.
-        let is_overtaken =
-            |receiving: &Receiving| receiving.id.last.index <= replica.group.commit_index();
+        let is_overtaken = |receiving: &Receiving| {
+            !receiving.is_installing && !replica.group.has_use_for(receiving.id.last)
+        };
         if self.receiving.get(&shard).is_some_and(is_overtaken) {
             self.receiving.remove(&shard);
             core.outbox.push(Output::Store(StorageRequest::DropStaged { shard }));
         }
         let term = replica.group.term();
-        let needed = replica.group.needs_snapshot(core.now);
+        let mut needed: Vec<NodeId> = replica.group.needs_snapshot(core.now);
+        if replica.is_leader() {
+            needed.extend(self.requests.requesters(core.now, shard));
+        }
         if needed.is_empty() && self.sending.is_empty() {
             return;
         }

@@ -365,6 +365,9 @@ pub(super) fn check_txn(core: &Core, place: TxnPlace, step: &TxnRequest) -> Resu
         check_count("ranges of a transaction", part.ranges.len(), RANGES_PER_SHARD_MAX)?;
         check_size("a transaction", part.size(), 2 * txn::WRITE_BYTES_MAX)?;
         core.check_txn_space(shard, part)?;
+        if !core.corruption.ranges.is_empty() {
+            part.writes.iter().try_for_each(|write| core.check_intact(shard, &write.target()))?;
+        }
         core.check_unsealed(shard, part, txn.session)?;
     }
     core.check_session(txn.session)?;

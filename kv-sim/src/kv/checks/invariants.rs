@@ -161,7 +161,7 @@ impl Invariants {
                      but applied the log correctly"
                 ),
             ),
-            Event::Damaged(_) | Event::Removed => {
+            Event::Damaged(_) | Event::Interrupted(_) | Event::Removed => {
                 self.leading.remove(&server);
                 Ok(())
             }
@@ -173,6 +173,8 @@ impl Invariants {
                 Ok(())
             }
             Event::SpaceChanged { .. }
+            | Event::CorruptionFound { .. }
+            | Event::CorruptionRepaired
             | Event::Joined
             | Event::Repaired
             | Event::WipedNode

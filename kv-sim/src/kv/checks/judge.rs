@@ -5,7 +5,7 @@ use std::collections::btree_map::Entry;
 
 use kv_core::node::ShardStatus;
 use kv_core::tables::SortedMap;
-use kv_types::cluster::ClusterMap;
+use kv_types::cluster::{ClusterMap, ShardEntry};
 use kv_types::id::{Address, KeyspaceId, NodeId, ShardId, Timestamp};
 use kv_types::level::FormatLevel;
 use kv_types::machine::{Summary, Transactions};
@@ -32,7 +32,7 @@ pub(in crate::kv) fn durability(
     if !world.is_complete() {
         return Check::skipped(name, "the run ended before this check");
     }
-    if scenario.expect == Expect::Refusal {
+    if scenario.expect == Expect::Refusal && !scenario.rots_only_tables {
         return Check::skipped(name, "corruption may have destroyed data");
     }
     if let Some((server, _)) = world.servers().find(|(_, machine)| machine.is_none()) {
@@ -142,6 +142,18 @@ pub(in crate::kv) fn refused(world: &World<'_, KvSystem>) -> Result<(), String> 
     }
 }
 
+/// Checks that all corruption is repaired, unless some shard has no intact replica. A block may span several shards, so
+/// that one can hold up the others.
+pub(in crate::kv) fn repaired_if_possible(world: &World<'_, KvSystem>) -> Result<(), String> {
+    let map = newest_map(world).ok_or("no server has the shard map")?;
+    let is_lost = |entry: &ShardEntry| {
+        let mut voters =
+            replicas(world).filter(|(_, it)| entry.voters.contains(&it.node().identity().node));
+        voters.all(|(_, replica)| replica.engine().has_corrupt_blocks(entry.shard))
+    };
+    if map.shards.iter().any(is_lost) { Ok(()) } else { equal_replicas(world) }
+}
+
 /// Returns true if all is well once nothing is broken: one leader per shard, all replicas equal,
 /// all that was damaged repaired, and all transactions finished.
 pub(in crate::kv) fn equal_replicas(world: &World<'_, KvSystem>) -> Result<(), String> {
@@ -151,6 +163,12 @@ pub(in crate::kv) fn equal_replicas(world: &World<'_, KvSystem>) -> Result<(), S
         replicas.filter(|(node, _)| map.member(*node).is_some()).collect();
     if let Some((node, _)) = replicas.iter().find(|(_, replica)| replica.is_damaged()) {
         return Err(format!("{node} is not repaired"));
+    }
+    for (node, replica) in &replicas {
+        if let Some(it) = map.shards.iter().find(|it| replica.engine().has_corrupt_blocks(it.shard))
+        {
+            return Err(format!("{} is not repaired on {node}", it.shard));
+        }
     }
     let mut views: SortedMap<ShardId, Vec<ShardStatus>> = SortedMap::new();
     for status in replicas.values().flat_map(|replica| replica.node().status().shards) {

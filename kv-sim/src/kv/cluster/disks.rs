@@ -51,14 +51,14 @@ pub(in crate::kv) fn tree_options(memory: Memory, mutants: Mutants, seed: u64) -
 }
 
 /// Changes some bits of one file of a server. None if it has none yet, or no cluster that could repair it.
-pub(in crate::kv) fn rot(disk: &SimDisk, rng: &mut Rng) -> Option<String> {
+pub(in crate::kv) fn rot(disk: &SimDisk, only_tables: bool, rng: &mut Rng) -> Option<String> {
     let identity = kv_storage::identity::read(disk).ok()?.filter(|it| it.cluster.is_some())?;
     let in_tree = |name: String| format!("{TREE_FOLDER}/{name}");
     let tables = disk.list(TREE_FOLDER).unwrap_or_default().into_iter().map(in_tree);
     let names = disk.list("").unwrap_or_default().into_iter().chain(tables);
     let is_data = |name: &String| {
         let is_aside = name.contains(ASIDE_PREFIX);
-        (name.starts_with("wal-") || name.ends_with(".kvt")) && !is_aside
+        ((name.starts_with("wal-") && !only_tables) || name.ends_with(".kvt")) && !is_aside
     };
     let files: Vec<String> = names.filter(is_data).collect();
     if files.is_empty() {
@@ -105,8 +105,10 @@ pub(in crate::kv) struct Repairs {
 impl Repairs {
     pub(in crate::kv) fn on_event(&mut self, server: ProcessId, event: &Event) {
         match event {
-            Event::Damaged(damage) => self.damaged.push(format!("{server}: {damage}")),
-            Event::Repaired => self.repaired += 1,
+            Event::Damaged(damage) | Event::CorruptionFound { damage, .. } => {
+                self.damaged.push(format!("{server}: {damage}"))
+            }
+            Event::Repaired | Event::CorruptionRepaired => self.repaired += 1,
             _ => {}
         }
     }

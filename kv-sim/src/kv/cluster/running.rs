@@ -4,7 +4,7 @@
 //! again with a report of the damage, and another node continues in the same process: it keeps the
 //! clock, and waiting clients are told.
 
-use kv_types::storage::StorageDamage;
+use kv_types::storage::Reopen;
 use kv_types::time::Instant;
 
 use crate::engine::{Input, Machine, Outbox};
@@ -41,11 +41,12 @@ impl Running {
         self.replica.iter_mut().for_each(Replica::crash_during_io);
     }
 
-    fn reopen(&mut self, now: u64, damage: StorageDamage, out: &mut Outbox<Note>) {
+    fn reopen(&mut self, now: u64, reason: Reopen, out: &mut Outbox<Note>) {
         let old = self.replica.take().expect("a node has a store between two steps");
         let incarnation = old.node().identity().incarnation;
-        let rest = old.give_up(&damage, out);
-        let opened = self.settings.open(incarnation, Some(damage));
+        let rest = old.give_up(reason.damage(), out);
+        self.settings.replay_count += u64::from(matches!(reason, Reopen::Replay(_)));
+        let opened = self.settings.open(incarnation, Some(reason));
         let opened = opened.expect("a directory that was open can be opened again");
         let replica = self.settings.start(opened, Instant::from_nanos(now), 0);
         let mut replica = replica.expect("who was a member can start");

@@ -25,7 +25,7 @@ use kv_storage::{OpenOptions, Opened};
 use kv_types::cluster::{Identity, MetaError};
 use kv_types::id::{Address, ClusterId, Incarnation, NodeId};
 use kv_types::level::FormatLevel;
-use kv_types::storage::{Recovered, StorageDamage};
+use kv_types::storage::{Recovered, Reopen};
 use kv_types::time::Instant;
 use kv_types::wire::{self, Added, ClientReply, Frame, Refusal, ReplyFrame};
 
@@ -86,6 +86,8 @@ impl Order {
 /// Settings with which a server is started.
 #[derive(Clone, Debug)]
 pub(in crate::kv) struct Settings {
+    /// How often the process has opened its store again to replay the log.
+    pub(in crate::kv) replay_count: u64,
     /// True if the server keeps users and roles in a file.
     pub(in crate::kv) has_users: bool,
     /// True if the run has an observer of eventual keyspaces.
@@ -131,21 +133,22 @@ impl Settings {
             probe: Probe::detached(),
             admission: None,
             is_observed: false,
+            replay_count: 0,
             ..self
         }
     }
 
-    /// Opens the disk; `damage` is the damage that a node on it has found since it was opened.
+    /// Opens the disk; `reopen` is the request of the node that has run on it.
     pub(in crate::kv) fn open(
         &self,
         fresh_incarnation: Incarnation,
-        damage: Option<StorageDamage>,
+        reopen: Option<Reopen>,
     ) -> Result<Opened, String> {
         let node = self.founder.unwrap_or(NodeId::UNKNOWN);
         let options = OpenOptions {
             log_segment_bytes: SEGMENT_BYTES,
             tree: tree_options(self.cluster.memory, self.mutants, self.seed),
-            damage,
+            reopen,
             ..OpenOptions::new(CLUSTER_NAME, node, fresh_incarnation)
         };
         kv_storage::open(Arc::new(self.disk.clone()), options)
@@ -172,7 +175,8 @@ impl Settings {
             .iter_mut()
             .filter(|it| it.0 == identity.node)
             .for_each(|it| it.1 = self.address.clone());
-        let life = identity.life;
+        // A node that replays its log stays in its life, but needs other random numbers.
+        let life: u64 = identity.life | self.replay_count << 32;
         let is_watched: bool = self.cluster.watches_runs;
         let nonce = fork_seed(self.seed, "run", life) as u32;
         let begun =

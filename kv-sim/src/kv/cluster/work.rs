@@ -7,7 +7,6 @@ use std::mem;
 
 use kv_storage::scheduler::{Client, LogQueue, LogWrite};
 use kv_types::cluster::Identity;
-use kv_types::id::ShardId;
 use kv_types::storage::StorageRequest;
 
 /// Bytes that a step of the engine writes, for its simulated time.
@@ -92,24 +91,6 @@ fn request_bytes(request: &StorageRequest) -> usize {
         StorageRequest::StageChunk { chunk, .. } => chunk.bytes.len(),
         StorageRequest::ReadSnapshot { .. } => STEP_BYTES,
         _ => 0,
-    }
-}
-
-/// The shard that a request of the engine is about.
-pub(in crate::kv) fn shard_of(request: &StorageRequest) -> Option<ShardId> {
-    match request {
-        StorageRequest::Apply { shard, .. }
-        | StorageRequest::OpenSnapshot { shard, .. }
-        | StorageRequest::DropStaged { shard }
-        | StorageRequest::RemoveShard { shard } => Some(*shard),
-        StorageRequest::Read(read) => Some(read.shard),
-        StorageRequest::ReadSnapshot { id, .. }
-        | StorageRequest::CloseSnapshot { id }
-        | StorageRequest::StageChunk { id, .. }
-        | StorageRequest::InstallSnapshot { id } => Some(id.shard),
-        StorageRequest::Append(_)
-        | StorageRequest::Release { .. }
-        | StorageRequest::StoreIdentity(_) => None,
     }
 }
 

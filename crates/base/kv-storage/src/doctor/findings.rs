@@ -31,6 +31,9 @@ const REPAIR: &str = "Check the drive, then start the node: it moves its data to
      `damaged-` and rebuilds it from the other nodes. It does not count toward quorums until then, so the \
      others must form a majority of every shard. If they do not, use 'kv-node salvage'. Do not \
      restore an older copy of the directory: it lacks votes and writes that the node has acknowledged since.";
+const REPAIR_TABLE: &str = "Check the drive, then start the node: it serves its other keys, and fetches these from \
+     the other replicas. If none has them, use 'kv-node salvage'. Do not restore an older copy of the directory: it \
+     lacks votes and writes that the node has acknowledged since.";
 const LOG_LOST: &str =
     "This part of the Raft log held votes and acknowledged entries, which may be committed.";
 const LATER: &str = "The data is intact, but a later version of kv-node wrote it. This version refuses to \
@@ -117,6 +120,9 @@ fn log_damage(damage: &Damage) -> Finding {
 pub(super) fn tree(error: TreeError) -> Finding {
     let texts = match &error {
         TreeError::UnknownVersion(_) => (LATER, USE_LATER),
+        error if error.damage().is_some_and(|it| it.file.ends_with(".kvt")) => {
+            (TREE_LOST, REPAIR_TABLE)
+        }
         _ => (TREE_LOST, REPAIR),
     };
     let damage = damage_of(error);

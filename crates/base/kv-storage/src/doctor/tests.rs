@@ -5,6 +5,7 @@ use kv_types::id::{AppendId, Incarnation, NodeId};
 use kv_types::machine::Command;
 use kv_types::op::{Key, Value, WriteOp};
 use kv_types::rng::Rng;
+use kv_types::storage::StorageReply;
 use kv_types::storage::{Append, Entry, GroupWrite};
 use std::time::Duration;
 
@@ -180,7 +181,10 @@ fn findings_agree_with_an_opening() {
         let report = examine(&disk);
         let opened = open(Arc::new(disk.clone()), options());
         let is_told = opened.as_ref().map_or(true, |it| it.recovered.damage.is_some());
-        let is_read = opened.is_ok_and(|it| it.engine.scan(SHARD).is_ok());
+        let is_reported = |it: &StorageReply| matches!(it, StorageReply::Corruption(_));
+        let is_read = opened.is_ok_and(|mut it| {
+            it.engine.scan(SHARD).is_ok() && !it.engine.work().unwrap().iter().any(is_reported)
+        });
         assert_eq!(report.findings.is_empty(), !is_told && is_read, "{path} at {at}: {report:?}");
         match report.findings.is_empty() {
             true => harmless += 1,

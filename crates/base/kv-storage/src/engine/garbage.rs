@@ -31,8 +31,10 @@ pub(super) struct GarbageWatch {
 }
 
 impl Engine {
-    /// Checks the free space. A driver calls this about once a second, and when the disk becomes full or recovers.
+    /// Checks the free space, and the tables for errors. A driver calls this about once a second, and when the disk
+    /// becomes full or recovers.
     pub fn look_at_space(&mut self) {
+        self.check_corruption();
         let Some(tree) = &mut self.tree else { return };
         tree.look_at_space();
         let is_short: bool = tree.is_short_of_space();

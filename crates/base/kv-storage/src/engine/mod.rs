@@ -34,8 +34,9 @@
 //!
 //! # Damage and a full disk
 //!
-//! After damage to a table, the engine answers every request with the damage. On a full disk the
-//! steps wait, and applying goes on in memory: committed entries are always applied.
+//! A corrupt block of a table costs only the requests that need it, and is [repaired](repair) from other replicas.
+//! After any other damage, the engine answers every request with the damage. On a full disk the steps wait, and
+//! applying goes on in memory: committed entries are always applied.
 //!
 //! # Data of a later version of the program
 //!
@@ -44,9 +45,11 @@
 //! is applied or read. From then on the engine answers nothing, changes nothing, and gives the
 //! reason ([`Engine::unknown_version`]); its driver must end the process.
 
+mod applying;
 mod garbage;
 mod outgoing;
 mod reading;
+mod repair;
 mod salvage;
 mod staging;
 mod stored;
@@ -54,19 +57,16 @@ mod stored;
 mod tests;
 mod upkeep;
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
-use kv_types::codec;
 use kv_types::group::Configuration;
 use kv_types::id::{LogId, LogIndex, ShardId};
 use kv_types::level::FormatLevel;
 use kv_types::machine::{
-    Command, LocalShardId, Machine, StoredKey, Transactions, UnknownFormat, WriteBatch,
-    encode_value, unknown_value,
+    Command, LocalShardId, Machine, Transactions, UnknownFormat, unknown_value,
 };
-use kv_types::op::WriteResult;
-use kv_types::storage::{Entry, Outcome, StateHash, StorageDamage, StorageReply, StorageRequest};
+use kv_types::storage::{Entry, StorageDamage, StorageReply, StorageRequest};
 
 use crate::lsm::{
     ClosedTree, Collection, Corruption, Threshold, Tree, TreeError, TreeOptions, TreeStats,
@@ -77,7 +77,7 @@ use crate::vfs::Vfs;
 use garbage::GarbageWatch;
 pub use outgoing::OPEN_MAX;
 use outgoing::Outgoing;
-use reading::ShardView;
+use repair::Repairs;
 use staging::Staged;
 pub(crate) use stored::Held;
 use stored::{Flaw, Shard, State};
@@ -89,12 +89,6 @@ pub const TREE_FOLDER: &str = "tree";
 /// A flush is due when so many times the size of a memtable were applied from the log, even if the
 /// memtable is small: entries may write nothing, and overwrite one another, and the log would grow.
 const LOG_PER_MEMTABLE: u64 = 4;
-/// The most rows, and the most results, that one apply piles up. A few bytes of log can set a bit in a
-/// large string or pop a large element, and a replica that catches up gets thousands of them at once.
-const BURST_BYTES: u64 = 32 << 20;
-
-/// Applied bytes from which on the next step would be a long one.
-const UNPAID_CHECK_BYTES: u64 = 64 * 1024;
 
 /// A sealed memtable.
 #[derive(Debug)]
@@ -118,6 +112,13 @@ pub struct Engine {
     /// Set with `damage` if the cause is no damage but data of a later version of the program.
     unknown: Option<UnknownVersion>,
     state: State,
+    repairs: Repairs,
+    /// The last entry of each shard that is [applied tentatively](applying) in any case.
+    tentative_until: BTreeMap<ShardId, LogIndex>,
+    /// The shards whose entries were left out, until the node sends them again.
+    interrupted: BTreeSet<ShardId>,
+    /// The number of memtables that were sealed.
+    seal_count: u64,
     /// Snapshots that are sent elsewhere, the one that was idle the longest first.
     outgoing: VecDeque<Outgoing>,
     /// Snapshots that are coming.
@@ -193,14 +194,17 @@ impl Engine {
         tree.set_watermarks(state.watermarks([], options.mutants));
         // An earlier process may have ended before it had collected its garbage.
         tree.collect_garbage(Collection::of(Threshold::Third));
-        Ok(Self {
+        let mut engine = Self {
             tree: Some(tree),
             state,
             seal_log_bytes: LOG_PER_MEMTABLE * options.memtable_bytes,
             has_leftovers: !leftovers.is_empty(),
             mutants: options.mutants,
             ..Self::empty()
-        })
+        };
+        engine.repairs.bytes_max = 2 * options.memtable_bytes;
+        engine.find_corruption();
+        Ok(engine)
     }
 
     /// An engine that holds nothing and answers everything with the damage.
@@ -214,6 +218,10 @@ impl Engine {
             damage: None,
             unknown: None,
             state: State::default(),
+            repairs: Repairs::default(),
+            tentative_until: BTreeMap::new(),
+            interrupted: BTreeSet::new(),
+            seal_count: 0,
             outgoing: VecDeque::new(),
             staged: BTreeMap::new(),
             sealed: VecDeque::new(),
@@ -263,44 +271,18 @@ impl Engine {
                 None
             }
             StorageRequest::RemoveShard { shard } => self.remove_shard(*shard),
+            StorageRequest::CopyRange { to, range } => {
+                let copy = self.copy_range(range)?;
+                Some(StorageReply::RangeCopied { to: *to, copy: copy.into() })
+            }
+            StorageRequest::RepairRange(copy) => {
+                self.take_copy(copy);
+                None
+            }
             StorageRequest::Append(_)
             | StorageRequest::Release { .. }
             | StorageRequest::StoreIdentity(_) => panic!("not for the engine: {request:?}"),
         }
-    }
-
-    /// Applies entries to a shard. Returns [`StorageReply::Applied`], or [`StorageReply::Damaged`]
-    /// if data that the entries depend on cannot be read, or the entries have a format that this
-    /// program does not know ([`Engine::unknown_version`]).
-    ///
-    /// # Panics
-    /// If the entries do not follow the last applied one: the node must stop.
-    pub fn apply(&mut self, shard: ShardId, mut entries: &[Entry]) -> StorageReply {
-        self.catch_up();
-        self.look_at_tombstones();
-        let log_bytes = entries.iter().map(|entry| entry.payload.len() as u64 + 64);
-        self.unsealed_log_bytes += log_bytes.sum::<u64>();
-        // Bytes that were applied before any work was due owe nothing.
-        if self.unpaid_bytes > UNPAID_CHECK_BYTES && !self.is_work_due() {
-            self.unpaid_bytes = 0;
-        }
-        let mut applied = Applied::default();
-        while let (None, Some(tree)) = (&self.damage, &mut self.tree) {
-            let state = self.state.shard_or_new(shard);
-            let reclaimable = state.machine.reclaimable_bytes();
-            match apply_some(tree, (shard, state), &mut entries, &mut applied) {
-                Ok(bytes) => self.unpaid_bytes += bytes,
-                Err(error) => return StorageReply::Damaged(self.give_up(error)),
-            }
-            self.garbage.new_bytes += state.machine.reclaimable_bytes() - reclaimable;
-            if entries.is_empty() {
-                let Applied { outcomes, states, .. } = applied;
-                let (applied, summary) = (state.machine.applied(), state.machine.summary());
-                return StorageReply::Applied { shard, applied, outcomes, states, summary };
-            }
-            self.work_meanwhile();
-        }
-        self.damage_reply()
     }
 
     /// Ends all work because of an error, and returns the damage to report.
@@ -382,56 +364,6 @@ impl Engine {
     }
 }
 
-/// Effects of applied entries.
-#[derive(Debug, Default)]
-struct Applied {
-    outcomes: Vec<(LogIndex, Outcome)>,
-    states: Vec<StateHash>,
-    /// Bytes of the results of updates in `outcomes`.
-    result_bytes: u64,
-}
-
-/// Takes entries and applies them, until they have written [`BURST_BYTES`]. Returns the bytes.
-fn apply_some(
-    tree: &mut Tree,
-    (id, shard): (ShardId, &mut Shard),
-    entries: &mut &[Entry],
-    applied: &mut Applied,
-) -> Result<u64, TreeError> {
-    let mut bytes: u64 = 0;
-    while bytes < BURST_BYTES
-        && let Some(entry) = entries.split_off_first()
-    {
-        let Ok(command) = Command::decode(&entry.payload) else {
-            return Err(unknown_entry(id, entry).expect("what does not decode is unknown").into());
-        };
-        let view =
-            ShardView { tree, local_id: shard.local_id, page_rows_max: tree.apply_page_rows() };
-        let (batch, mut outcome) = shard.machine.apply_command(&view, entry.id, command)?;
-        bytes += write(tree, shard.local_id, &batch);
-        if let Outcome::Written(WriteResult::Done(_)) | Outcome::Local(_) = &outcome {
-            applied.result_bytes += codec::encoded_bytes(&outcome) as u64;
-            if applied.result_bytes > BURST_BYTES {
-                outcome = Outcome::None;
-            }
-        }
-        applied.outcomes.push((entry.id.index, outcome));
-        applied.states.extend(shard.machine.checkpoint());
-    }
-    Ok(bytes)
-}
-
-fn write(tree: &mut Tree, local_id: LocalShardId, batch: &WriteBatch) -> u64 {
-    let mut bytes = 0;
-    for write in &batch.writes {
-        let key = StoredKey::encode(local_id, &write.key, write.version);
-        let value = encode_value(write.value.as_ref());
-        bytes += (key.0.len() + value.len()) as u64;
-        tree.write(&[(key.0, value)]);
-    }
-    bytes
-}
-
 /// The format of a later version of the program in a log entry, if the entry has one.
 pub(crate) fn unknown_entry(shard: ShardId, entry: &Entry) -> Option<UnknownVersion> {
     let UnknownFormat { found, known } = Command::unknown_format(&entry.payload)?;
@@ -455,21 +387,10 @@ fn malformed(what: &'static str) -> TreeError {
 
 /// The damage that stands for an unreadable tree: the node cannot know its promises any more.
 pub(crate) fn damage_of(error: TreeError) -> StorageDamage {
-    match error {
-        TreeError::Corruption(Corruption { file, offset, what }) => {
-            StorageDamage { file, offset, what: what.into() }
-        }
-        TreeError::Read { file, source } => {
-            StorageDamage { file, offset: 0, what: format!("cannot be read: {source}") }
-        }
+    error.damage().unwrap_or_else(|| match error {
         TreeError::UnknownVersion(UnknownVersion { file, offset, format }) => {
             StorageDamage { file, offset, what: format.to_string() }
         }
-        TreeError::NotCached(_)
-        | TreeError::NoSpace(_)
-        | TreeError::Write(_)
-        | TreeError::Poisoned => {
-            StorageDamage { file: TREE_FOLDER.into(), offset: 0, what: error.to_string() }
-        }
-    }
+        error => StorageDamage { file: TREE_FOLDER.into(), offset: 0, what: error.to_string() },
+    })
 }

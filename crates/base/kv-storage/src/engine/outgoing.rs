@@ -20,10 +20,13 @@
 
 use kv_types::id::{LogId, ShardId, Timestamp};
 use kv_types::machine::LocalShardId;
-use kv_types::storage::{SnapshotId, StorageReply};
+use kv_types::storage::{SnapshotId, StorageDamage, StorageReply};
+use kv_types::wire::repair::{RangeCopy, RowRange};
 use kv_types::wire::snapshot::{History, RowsBuilder, SnapshotChunk};
 
 use super::Engine;
+use super::staging::stored_key;
+use super::stored::Shard;
 use crate::lsm::{ReadView, TreeError, Visit, Watermarks};
 
 /// Limit of open snapshots.
@@ -38,7 +41,7 @@ const VERSION_BYTES: usize = 8;
 #[derive(Debug)]
 pub(super) struct Outgoing {
     id: SnapshotId,
-    local_id: LocalShardId,
+    pub(super) local_id: LocalShardId,
     view: ReadView,
     /// The encoded machine.
     machine: Vec<u8>,
@@ -97,31 +100,46 @@ impl Outgoing {
     }
 
     fn read_rows(&mut self, from: &[u8], sequence: u64) -> Result<SnapshotChunk, TreeError> {
-        let to = (self.local_id.0 + 1).to_be_bytes();
         let mut rows = RowsBuilder::new(self.readable_from);
-        // The current key, and the versions of it that are to be sent.
-        let (mut current, mut history) = (Vec::new(), History::default());
-        let mut is_full = false;
-        self.view.visit_versions((from, &to), &self.watermarks, |key, value| {
-            let (prefix, version) = split(key);
-            if prefix != current {
-                if !history.is_empty() && !rows.push(&history) {
-                    is_full = true;
-                    return Visit::Nothing;
-                }
-                (current, history) = (prefix.to_vec(), History::default());
-            }
-            let is_pushed = history.push(&key[LOCAL_ID_BYTES..], value, version);
-            if is_pushed { Visit::Version } else { Visit::Key }
-        })?;
-        if !is_full && !history.is_empty() {
-            is_full = !rows.push(&history);
-        }
-        let next = is_full.then_some(current);
+        let next = read_page(&self.view, &self.watermarks, (from, None), &mut rows)?;
         let is_last = next.is_none();
         self.position = next.map_or(Position::End, Position::Rows);
         Ok(rows.seal(&self.id, sequence, is_last))
     }
+}
+
+/// Adds the versions of whole keys from `from` on, up to the key `last` or the end of the local id. Returns the next
+/// key if the chunk is full before that.
+fn read_page(
+    view: &ReadView,
+    watermarks: &Watermarks,
+    (from, last): (&[u8], Option<&[u8]>),
+    rows: &mut RowsBuilder,
+) -> Result<Option<Vec<u8>>, TreeError> {
+    let local_id: &[u8; LOCAL_ID_BYTES] = from.first_chunk().expect("a stored key has one");
+    let to = (u32::from_be_bytes(*local_id) + 1).to_be_bytes();
+    // The current key, and the versions of it that are to be sent.
+    let (mut current, mut history) = (Vec::new(), History::default());
+    let mut is_full = false;
+    view.visit_versions((from, &to), watermarks, |key, value| {
+        let (prefix, version) = split(key);
+        if prefix != current {
+            if last.is_some_and(|last| prefix > last) {
+                return Visit::Nothing;
+            }
+            if !history.is_empty() && !rows.push(&history) {
+                is_full = true;
+                return Visit::Nothing;
+            }
+            (current, history) = (prefix.to_vec(), History::default());
+        }
+        let is_pushed = history.push(&key[LOCAL_ID_BYTES..], value, version);
+        if is_pushed { Visit::Version } else { Visit::Key }
+    })?;
+    if !is_full && !history.is_empty() {
+        is_full = !rows.push(&history);
+    }
+    Ok(is_full.then_some(current))
 }
 
 impl Engine {
@@ -148,9 +166,13 @@ impl Engine {
         StorageReply::SnapshotOpened { id }
     }
 
-    /// Seals the memtable and pins a shard's applied state. None if too many memtables are sealed.
+    /// Seals the memtable and pins a shard's applied state. None if too many memtables are sealed, or a part of it is
+    /// corrupt.
     fn pin(&mut self, id: SnapshotId) -> Option<Outgoing> {
         let tree = self.tree.as_ref()?;
+        if self.has_corrupt_blocks(id.shard) {
+            return None;
+        }
         if !tree.is_active_empty() {
             if tree.sealed_count() >= SEALED_MAX {
                 return None;
@@ -176,7 +198,7 @@ impl Engine {
     }
 
     /// Reads a chunk of an open snapshot. Returns [`StorageReply::SnapshotRead`], or
-    /// [`StorageReply::Damaged`] if the chunk cannot be read.
+    /// [`StorageReply::Damaged`]. A corrupt block closes the snapshot.
     pub fn read_snapshot(&mut self, id: SnapshotId, sequence: u64) -> StorageReply {
         if self.damage.is_some() {
             return self.damage_reply();
@@ -190,11 +212,45 @@ impl Engine {
         self.outgoing.push_back(open);
         match chunk {
             Ok(chunk) => StorageReply::SnapshotRead { id, sequence, chunk },
+            Err(error) if self.is_stale_or_repairable(&error) => {
+                self.close_snapshot(id);
+                StorageReply::SnapshotRead { id, sequence, chunk: None }
+            }
             Err(error) => {
                 self.give_up(error);
                 self.damage_reply()
             }
         }
+    }
+
+    /// An open snapshot may read a table that a compaction has replaced since.
+    fn is_stale_or_repairable(&mut self, error: &TreeError) -> bool {
+        let is_retired =
+            |it: StorageDamage| self.tree.as_ref().is_some_and(|tree| tree.is_retired(&it.file));
+        error.damage().is_some_and(is_retired) || self.is_repairable(error)
+    }
+
+    /// Reads the first rows of a range, for another replica that has lost them. None if there are some, but not even
+    /// the first key can be read.
+    pub(super) fn copy_range(&mut self, range: &RowRange) -> Option<RangeCopy> {
+        let tree = self.tree.as_ref().filter(|_| self.damage.is_none())?;
+        let shard: &Shard = self.state.shards.get(&range.shard)?;
+        let mut watermarks = Watermarks::everywhere(Timestamp::MAX);
+        watermarks.follow(shard.local_id.0, &shard.machine);
+        let from: Vec<u8> = stored_key(shard.local_id, &range.from);
+        let last: Option<Vec<u8>> = range.last.as_ref().map(|it| stored_key(shard.local_id, it));
+        let mut rows = RowsBuilder::new(shard.readable_from);
+        let next = read_page(tree.current(), &watermarks, (&from, last.as_deref()), &mut rows);
+        let applied: LogId = shard.machine.applied();
+        // Another replica may have the keys behind a corrupt block.
+        if next.is_err() {
+            self.find_corruption();
+        }
+        let is_last: bool = matches!(next, Ok(None));
+        (is_last || !rows.is_empty()).then(|| {
+            let chunk: SnapshotChunk = rows.seal(&RangeCopy::id(range.shard, applied), 0, is_last);
+            RangeCopy { range: range.clone(), applied, chunk }
+        })
     }
 
     /// Closes a snapshot, if it is open.

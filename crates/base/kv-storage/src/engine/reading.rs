@@ -27,7 +27,7 @@ const BATCH_BYTES_MAX: usize = 256 * 1024;
 
 /// One shard's keys.
 pub(super) struct ShardView<'a> {
-    pub(super) tree: &'a Tree,
+    pub(super) rows: &'a lsm::ReadView,
     pub(super) local_id: LocalShardId,
     pub(super) page_rows_max: u32,
 }
@@ -36,7 +36,7 @@ impl ReadView for ShardView<'_> {
     type Error = TreeError;
 
     fn newest(&self, key: &Key, at: Timestamp) -> Result<Option<Newest>, TreeError> {
-        let Some((version, value)) = self.tree.get(&StoredKey::prefix(self.local_id, key), at)?
+        let Some((version, value)) = self.rows.get(&StoredKey::prefix(self.local_id, key), at)?
         else {
             return Ok(None);
         };
@@ -69,7 +69,7 @@ impl ReadView for ShardView<'_> {
         let ((from, to), rows) = (self.bounds(range), limit.rows.max(1) as usize);
         let entries: usize = (rows * ENTRIES_PER_ROW).clamp(ENTRIES_MIN, lsm::PAGE_ENTRIES_MAX);
         let scan = lsm::Scan { from: &from, to: Some(&to), at };
-        decode_page(self.tree.view().scan_bounded(scan, rows, limit.bytes as usize, entries)?)
+        decode_page(self.rows.scan_bounded(scan, rows, limit.bytes as usize, entries)?)
     }
 
     fn last_page(
@@ -79,13 +79,13 @@ impl ReadView for ShardView<'_> {
         limit: PageLimit,
     ) -> Result<StoredPage, TreeError> {
         let ((from, to), limit) = (self.bounds(range), (limit.rows as usize, limit.bytes as usize));
-        decode_page(self.tree.view().scan_backward((&from, &to), at, limit)?)
+        decode_page(self.rows.scan_backward((&from, &to), at, limit)?)
     }
 }
 
 impl<'a> ShardView<'a> {
     fn new(tree: &'a Tree, local_id: LocalShardId) -> Self {
-        Self { tree, local_id, page_rows_max: u32::MAX }
+        Self { rows: tree.current(), local_id, page_rows_max: u32::MAX }
     }
 
     /// A range as keys of the tree.
@@ -108,7 +108,7 @@ impl<'a> ShardView<'a> {
     ) -> Result<StoredPage, TreeError> {
         let scan = lsm::Scan { from, to: Some(to), at };
         let (rows_max, bytes_max) = (limit.rows.max(1) as usize, limit.bytes as usize);
-        decode_page(self.tree.scan(scan, rows_max, bytes_max)?)
+        decode_page(self.rows.scan(scan, rows_max, bytes_max)?)
     }
 
     /// All keys with their newest values.
@@ -186,10 +186,17 @@ impl Engine {
         read: &Read,
         answer: Result<Result<Answer, TreeError>, ReadError>,
     ) -> StorageReply {
-        let result = answer
-            .and_then(|answer| answer.map_err(|error| ReadError::Damaged(self.give_up(error))));
+        let result = answer.and_then(|it| it.map_err(|error| self.read_error(read.shard, error)));
         self.look_at_tombstones();
         StorageReply::Read { handle: read.handle, result }
+    }
+
+    fn read_error(&mut self, shard: ShardId, error: TreeError) -> ReadError {
+        // No other node has the same rows of eventual keyspaces.
+        if shard != ShardId::LOCAL && self.is_repairable(&error) {
+            return ReadError::Corrupt(self.corrupt_range(shard, damage_of(error)).into());
+        }
+        ReadError::Damaged(self.give_up(error))
     }
 
     fn readable_tree(&self) -> Result<&Tree, ReadError> {
@@ -225,6 +232,8 @@ impl Engine {
                             prefetches.extend(missed);
                             continue;
                         }
+                        // The key's own read gets the error.
+                        Err(error) if error.damage().is_some() => Some(Lookup::Skipped),
                         result => result?,
                     }
                 }
@@ -256,8 +265,11 @@ impl Engine {
             let (Some(shard), Ok(view)) = (self.state.shards.get(&id), self.view_for(&read)) else {
                 continue;
             };
-            // Only a transaction needs to know when the rows expire.
-            let (answer, _) = shard.machine.answer(&view, &read.query, read.timestamp)?.split();
+            let answer: Answer = match shard.machine.answer(&view, &read.query, read.timestamp) {
+                Err(error) if error.damage().is_some() => continue,
+                // Only a transaction needs to know when the rows expire.
+                answer => answer?.split().0,
+            };
             // The first rows always fit, as they would in a reply of their own.
             if bytes > 0 && bytes + answer.size() > BATCH_BYTES_MAX {
                 break;

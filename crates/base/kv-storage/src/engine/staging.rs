@@ -162,7 +162,7 @@ impl Staged {
     }
 }
 
-fn stored_key(local_id: LocalShardId, key: &[u8]) -> Vec<u8> {
+pub(super) fn stored_key(local_id: LocalShardId, key: &[u8]) -> Vec<u8> {
     let mut stored = local_id.0.to_be_bytes().to_vec();
     stored.extend_from_slice(key);
     stored
@@ -174,7 +174,7 @@ fn prefix_of(key: &[u8]) -> &[u8] {
 }
 
 /// Returns true if a shard whose newest version is `newest` can hold this row.
-fn is_row(SnapshotRow { key, value }: &SnapshotRow, newest: Timestamp) -> bool {
+pub(super) fn is_row(SnapshotRow { key, value }: &SnapshotRow, newest: Timestamp) -> bool {
     let stored = StoredKey(stored_key(LocalShardId(0), key));
     let is_bounded = stored.0.len() <= KEY_BYTES_MAX && value.len() <= VALUE_BYTES_MAX;
     let version = stored.decode().map(|(_, _, version)| version);
@@ -289,6 +289,7 @@ impl Engine {
         };
         self.state.shards.insert(id.shard, shard);
         self.state.removed.remove(&id.shard);
+        self.tentative_until.remove(&id.shard);
         self.unsealed_replies.push(StorageReply::SnapshotInstalled { id, state });
         None
     }

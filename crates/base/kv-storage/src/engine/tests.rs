@@ -3,6 +3,7 @@
 
 mod chunks;
 mod exchange;
+mod repair;
 mod snapshot;
 mod transactions;
 mod versions;
@@ -11,8 +12,9 @@ use std::assert_matches;
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use kv_types::codec;
 use kv_types::id::{KeyspaceId, LogIndex, RequestHandle, RequestId, SessionId, Timestamp};
-use kv_types::machine::{Command, Query};
+use kv_types::machine::{Command, Query, StoredKey};
 use kv_types::op::{Expect, Found, Key, KeyRange, PageLimit, Value, WriteOp, WriteResult};
 use kv_types::read::Answer;
 use kv_types::rng::Rng;
@@ -195,7 +197,7 @@ fn flush_after_damage_makes_nothing_durable() {
     let mut engine = open(&disk);
     let cas = WriteOp::Cas { key, expect: Expect::Value(value.clone()), value };
     let reply = engine.apply(shard, &[write_entry(2, cas)]);
-    assert!(matches!(reply, StorageReply::Damaged(_)), "{reply:?}");
+    assert_matches!(reply, StorageReply::Interrupted(_));
     assert_eq!(engine.flush().unwrap(), []);
     assert_eq!(engine.work().unwrap(), []);
     assert_eq!(open(&disk).applied(shard), LogId::new(1, 1));

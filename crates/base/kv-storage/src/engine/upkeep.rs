@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use kv_types::storage::{StorageDamage, StorageReply};
+use kv_types::storage::StorageReply;
 
-use super::{Engine, Sealed, damage_of};
+use super::{Engine, Sealed};
 use crate::lsm::{Tree, TreeError};
 use crate::scrub::Scrubbed;
 
@@ -23,6 +23,7 @@ impl Engine {
         self.damage.is_none()
             && self.tree.as_ref().is_some_and(|tree| {
                 self.untold.is_some()
+                    || self.repairs.is_report_due
                     || self.is_seal_due(tree)
                     || tree.sealed_count() > 0
                     || tree.is_compaction_due()
@@ -33,7 +34,8 @@ impl Engine {
     /// since the last one, and no reply waits for it.
     pub fn can_work_wait(&self) -> bool {
         let is_awaited = self.sealed.iter().any(|sealed| !sealed.replies.is_empty());
-        self.unpaid_bytes == 0 && self.unsealed_replies.is_empty() && !is_awaited
+        let is_repairing: bool = self.repairs.is_report_due || self.repairs.is_waiting();
+        self.unpaid_bytes == 0 && self.unsealed_replies.is_empty() && !is_awaited && !is_repairing
     }
 
     /// Gives memory back: drops cached blocks, and makes a flush due if that frees much. A driver calls it
@@ -50,6 +52,7 @@ impl Engine {
             || self.unsealed_log_bytes >= self.seal_log_bytes
             || !self.unsealed_replies.is_empty()
             || self.has_leftovers
+            || self.repairs.awaits_seal(self.seal_count + 1)
             || self.is_collection_due(tree)
     }
 
@@ -64,8 +67,8 @@ impl Engine {
     /// time to time while [`Engine::is_work_due`], never has to wait long.
     ///
     /// Returns [`StorageReply::Flushed`] when more became durable, preceded by the replies for
-    /// installed and removed shards; [`StorageReply::Damaged`] when stored bytes turned out to be
-    /// damaged. On a full disk nothing is done.
+    /// installed and removed shards; [`StorageReply::Corruption`] or [`StorageReply::Damaged`] when stored bytes turned
+    /// out to be damaged. On a full disk nothing is done.
     ///
     /// # Errors
     /// [`TreeError::Write`] if the disk failed to write or to sync, [`TreeError::UnknownVersion`]
@@ -73,6 +76,9 @@ impl Engine {
     pub fn work(&mut self) -> Result<Vec<StorageReply>, TreeError> {
         let mut replies = self.untold.take().transpose()?.unwrap_or_default();
         replies.extend(self.step()?);
+        if self.damage.is_none() {
+            replies.extend(self.advance_repairs());
+        }
         Ok(replies)
     }
 
@@ -123,6 +129,7 @@ impl Engine {
         self.is_full = matches!(result, Err(TreeError::NoSpace(_))) && !can_compact;
         match result {
             Ok(()) => Ok(self.take_flushed()),
+            Err(error) if self.is_repairable(&error) => Ok(self.take_flushed()),
             Err(error @ (TreeError::Corruption(_) | TreeError::Read { .. })) => {
                 self.give_up(error);
                 Ok(vec![self.damage_reply()])
@@ -142,23 +149,30 @@ impl Engine {
         }
     }
 
-    /// Reads the next part of the stored data, about `bytes_max` bytes, to find damage. After
-    /// damage the engine continues, because no request has needed the damaged part yet.
-    ///
-    /// # Errors
-    /// The damage. *Nothing was changed.*
-    pub fn scrub(&mut self, bytes_max: u64) -> Result<Scrubbed, StorageDamage> {
+    /// Reads the next part of the stored data, about `bytes_max` bytes, to find damage. [`Engine::work`] reports what
+    /// it finds.
+    pub fn scrub(&mut self, bytes_max: u64) -> Scrubbed {
         let (None, Some(tree)) = (&self.damage, &mut self.tree) else {
-            return Ok(Scrubbed::default());
+            return Scrubbed::default();
         };
-        tree.scrub(bytes_max).or_else(|error| match error {
-            // The driver hears of it by itself.
-            TreeError::UnknownVersion(_) => {
-                self.give_up(error);
-                Ok(Scrubbed::default())
+        let error: TreeError = match tree.scrub(bytes_max) {
+            Ok(scrubbed) => return scrubbed,
+            Err(error) => error,
+        };
+        match error.damage().map(|damage| (tree.repair_manifest(&damage), damage)) {
+            Some((Ok(false), _)) => self.find_corruption(),
+            Some((result, damage)) => {
+                self.repairs.found.push(damage);
+                self.repairs.is_report_due = true;
+                // On a full disk, the next cycle tries again.
+                if let Err(error @ TreeError::Write(_)) = result {
+                    self.untold = Some(Err(error));
+                }
             }
-            error => Err(damage_of(error)),
-        })
+            // The driver hears of an unknown version by itself.
+            None => _ = self.give_up(error),
+        }
+        Scrubbed { bytes_read: bytes_max, bytes_total: self.tree.as_ref().map_or(0, Tree::bytes) }
     }
 
     /// Seals the memtable, so that everything applied so far becomes durable as a whole.
@@ -174,6 +188,7 @@ impl Engine {
                 tree.collect_garbage_after_flush(collection);
             }
             (self.unsealed_log_bytes, self.has_leftovers) = (0, false);
+            self.seal_count += 1;
             let replies = std::mem::take(&mut self.unsealed_replies);
             self.sealed.push_back(Sealed { applied, replies });
         }

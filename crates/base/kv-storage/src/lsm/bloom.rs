@@ -56,6 +56,11 @@ pub(super) struct Bloom {
 }
 
 impl Bloom {
+    /// The filter that every key passes.
+    pub(super) fn of_everything() -> Self {
+        Self { bytes: vec![0xff; 1 + LINE_BYTES], probes: 1, lines: 1 }
+    }
+
     pub(super) fn parse(bytes: Vec<u8>) -> Result<Self, Malformed> {
         let probes = usize::from(*bytes.first().ok_or(Malformed)?);
         let lines = (bytes.len() - 1) / LINE_BYTES;

@@ -18,10 +18,13 @@ impl Tree {
     ///
     /// # Errors
     /// [`TreeError`]. The tree stays as it is, and the piece begins anew; after [`TreeError::NoSpace`], only once there
-    /// is more room.
+    /// is more room, and after a corrupt block only once that can be read.
     pub fn compact_step(&mut self, budget: u64) -> Result<Progress, TreeError> {
         self.check_poison()?;
         self.collect();
+        if self.is_compaction_blocked {
+            return Ok(Progress::default());
+        }
         let result = match self.compaction.take() {
             Some(piece) => self.continue_piece(piece, budget),
             None => self.begin_task(budget),
@@ -32,6 +35,7 @@ impl Tree {
             self.look_at_space();
             self.schedule.on_no_space();
         }
+        self.is_compaction_blocked = result.as_ref().is_err_and(|error| error.damage().is_some());
         let bytes_done: u64 = result.map_err(|error| self.failed(error))?;
         Ok(Progress { bytes_done, is_more_due: self.is_compaction_due() })
     }
@@ -39,7 +43,8 @@ impl Tree {
     /// Returns true if [`Tree::compact_step`] may have anything to do.
     pub fn is_compaction_due(&self) -> bool {
         let has_unread_tables = || self.retired.iter().any(|table| Arc::strong_count(table) == 1);
-        self.compaction.is_some() || self.schedule.may_have_task() || has_unread_tables()
+        let has_task: bool = self.compaction.is_some() || self.schedule.may_have_task();
+        (has_task && !self.is_compaction_blocked) || has_unread_tables()
     }
 
     /// Returns the bytes that were processed.
@@ -85,7 +90,9 @@ impl Tree {
             }
             Err(error) => {
                 self.end_of_compaction();
-                piece.abort(&self.disk, &error);
+                piece
+                    .into_table_numbers()
+                    .for_each(|number| self.disk.discard_after(&error, number));
                 return Err(error);
             }
         }
@@ -95,6 +102,7 @@ impl Tree {
     fn complete_piece(&mut self, piece: &Piece) -> Result<(), TreeError> {
         kv_types::mark!(Compacted);
         let replaced = self.schedule.replaced_by(piece, &self.view.version, &self.disk.options);
+        piece.outputs.iter().for_each(|table| table.limit_applied(&self.watermarks.applied));
         self.exchange(&replaced, &piece.outputs, piece.level)?;
         self.schedule.on_installed(piece);
         self.counters.compaction_count += 1;

@@ -3,6 +3,7 @@
 use std::io;
 
 use kv_types::machine::UnknownFormat;
+use kv_types::storage::StorageDamage;
 
 use super::prefetch::Prefetch;
 
@@ -75,6 +76,20 @@ impl TreeError {
             Self::Corruption(_) | Self::UnknownVersion(_) | Self::Write(_) | Self::Poisoned => {
                 false
             }
+        }
+    }
+
+    /// What is damaged, if stored bytes are wrong or cannot be read.
+    pub(crate) fn damage(&self) -> Option<StorageDamage> {
+        match self {
+            Self::Corruption(Corruption { file, offset, what }) => {
+                Some(StorageDamage { file: file.clone(), offset: *offset, what: (*what).into() })
+            }
+            Self::Read { file, source } => {
+                let what: String = format!("cannot be read: {source}");
+                Some(StorageDamage { file: file.clone(), offset: 0, what })
+            }
+            _ => None,
         }
     }
 

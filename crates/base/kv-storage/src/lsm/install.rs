@@ -86,6 +86,11 @@ impl Tree {
         self.clean_from.values_mut().for_each(|from| *from = next.min(*from));
     }
 
+    /// Returns true if a file is a table that has left the tree.
+    pub(crate) fn is_retired(&self, file: &str) -> bool {
+        self.retired.iter().any(|table| table.path() == file)
+    }
+
     /// Removes tables that no view reads. A file that cannot be removed stays until the next
     /// opening.
     pub(super) fn collect(&mut self) {

@@ -23,10 +23,11 @@
 //! The tables of an edit are synced first, then their names (the directory), then the edit. Tables
 //! that an edit removes are deleted after it, when the last [`ReadView`] that may read them is
 //! gone. Files that the manifest does not list are leftovers of a crash and are removed when the
-//! tree is opened. A listed file that is missing, or of another size, is [`Corruption`].
+//! tree is opened. A listed file that is missing or cut counts as corrupt blocks.
 //!
 //! Every checksum covers the content and its place, and is verified on every read, so that damage
-//! is an error that names the file and the offset, and never an answer.
+//! is an error that names the file and the offset, and never an answer. Only the reads of a corrupt block fail, and it
+//! can be [rebuilt](repair) from another replica.
 //!
 //! # Duties of the caller
 //!
@@ -61,6 +62,7 @@ mod merge;
 mod open;
 mod options;
 mod prefetch;
+pub(crate) mod repair;
 mod retention;
 pub(crate) mod salvage;
 mod scrub;

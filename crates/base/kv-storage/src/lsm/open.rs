@@ -15,7 +15,7 @@ use super::key::KEY_BYTES_MIN;
 use super::key::prefix_of;
 use super::manifest::{self, Edit, Manifest};
 use super::options::TreeOptions;
-use super::table::TableMeta;
+use super::table::{Table, TableMeta};
 use super::version::{LEVEL_COUNT, Version};
 use crate::vfs::{Vfs, join};
 
@@ -180,21 +180,13 @@ fn is_sorted(state: &State, level: usize) -> bool {
     run.array_windows().all(|[a, b]| prefix_of(&a.largest) < prefix_of(&b.smallest))
 }
 
-/// Opens all tables. A table of a later version is reported before any damage.
 fn open_tables(disk: &Disk, state: &State) -> Result<Version, TreeError> {
-    let mut tables = Vec::new();
-    let mut damage = None;
+    let mut tables: Vec<(usize, Arc<Table>)> = Vec::new();
     for (level, meta) in state.tables.values() {
-        match disk.open_table(meta.clone()) {
-            Ok(table) => tables.push((usize::from(*level), table)),
-            Err(TreeError::Corruption(found)) => damage = damage.or(Some(found)),
-            Err(error) => return Err(error),
-        }
+        let table = Table::open_or_recover(&*disk.vfs, &disk.folder, &disk.options, meta.clone())?;
+        tables.push((usize::from(*level), Arc::new(table)));
     }
-    match damage {
-        Some(damage) => Err(damage.into()),
-        None => Ok(Version::default().with(&BTreeSet::new(), tables)),
-    }
+    Ok(Version::default().with(&BTreeSet::new(), tables))
 }
 
 /// The number in a table's name.

@@ -10,11 +10,15 @@
 //! dropped feed go at the watermark of their local id.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
-use kv_types::id::{KeyspaceId, Timestamp};
+use kv_types::id::{KeyspaceId, LogIndex, Timestamp};
 use kv_types::machine::Machine;
 
 use super::key::{is_tombstone, local_id_of, prefix_of, version_of};
+
+/// The last applied entry of each local id.
+pub(super) type AppliedIndexes = Arc<BTreeMap<u32, LogIndex>>;
 
 /// The oldest timestamps that can be read.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -25,12 +29,15 @@ pub struct Watermarks {
     others: Timestamp,
     /// Watermarks of single keyspaces, by the first eight bytes of their stored keys.
     keyspaces: BTreeMap<u64, Timestamp>,
+    /// The entries as of which these are the watermarks.
+    pub(super) applied: AppliedIndexes,
 }
 
 impl Watermarks {
     /// One watermark for all local ids.
     pub fn everywhere(watermark: Timestamp) -> Self {
-        Self { listed: BTreeMap::new(), others: watermark, keyspaces: BTreeMap::new() }
+        let (listed, keyspaces, applied) = Default::default();
+        Self { listed, others: watermark, keyspaces, applied }
     }
 
     /// Watermarks of some local ids. Only the newest versions of all others are read.
@@ -41,6 +48,7 @@ impl Watermarks {
     /// Takes the watermarks of a local id from its machine.
     pub fn follow(&mut self, local_id: u32, machine: &Machine) {
         self.listed.insert(local_id, machine.watermark());
+        Arc::make_mut(&mut self.applied).insert(local_id, machine.applied().index);
         for (keyspace, watermark) in machine.other_watermarks() {
             self.keyspaces.insert(u64::from(local_id) << 32 | u64::from(keyspace.0), watermark);
         }

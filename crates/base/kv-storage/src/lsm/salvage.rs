@@ -11,26 +11,10 @@ use super::error::TreeError;
 use super::manifest::{self, Edit, Manifest};
 use super::open::{State, replay};
 use super::options::TreeOptions;
+use super::table::salvage::Entry;
 pub(crate) use super::table::salvage::KeySpan;
-use super::table::salvage::{Entry, entries_without_index};
-use super::table::{TableBuilder, TableLayout, TableMeta, table_path};
+use super::table::{Table, TableBuilder, TableLayout, TableMeta, table_path};
 use crate::vfs::Vfs;
-
-/// Rewrites the tables that cannot be opened. That loses nothing.
-///
-/// # Errors
-/// [`TreeError`], also if a table is missing or has a corrupt block too.
-pub(crate) fn rebuild_indexes(
-    vfs: &Arc<dyn Vfs>,
-    folder: &str,
-    options: TreeOptions,
-) -> Result<(), TreeError> {
-    rewrite(vfs, folder, options, |disk, meta| match disk.open_table(meta.clone()) {
-        Ok(_) => Ok(None),
-        Err(TreeError::Corruption(_)) => entries_without_index(disk, meta).map(Some),
-        Err(error) => Err(error),
-    })
-}
 
 /// Rewrites the tables that have corrupt blocks without them. Returns where their keys were.
 ///
@@ -43,7 +27,7 @@ pub(crate) fn drop_corrupt_blocks(
 ) -> Result<Vec<KeySpan>, TreeError> {
     let mut lost: Vec<KeySpan> = Vec::new();
     rewrite(vfs, folder, options, |disk, meta| {
-        let table = disk.open_table(meta.clone())?;
+        let table = Table::open_or_recover(&*disk.vfs, folder, &options, meta.clone())?;
         if table.verify().is_ok() {
             return Ok(None);
         }
@@ -76,7 +60,10 @@ fn rewrite(
             added.push((level, meta));
             continue;
         };
-        vfs.remove(&table_path(folder, number)).map_err(TreeError::from_write)?;
+        let path: String = table_path(folder, number);
+        if vfs.exists(&path).map_err(TreeError::from_write)? {
+            vfs.remove(&path).map_err(TreeError::from_write)?;
+        }
         if !entries.is_empty() {
             let mut builder =
                 TableBuilder::create(&**vfs, TableLayout { folder, number, options: &options })?;

@@ -7,11 +7,16 @@
 
 use std::sync::Arc;
 
+use kv_types::storage::StorageDamage;
+
 use super::error::TreeError;
+use super::manifest::{self, Manifest};
+use super::open;
 use super::table::Table;
 use super::tree::Tree;
 use super::version::LEVEL_MAX;
 use crate::scrub::Scrubbed;
+use crate::vfs::join;
 
 /// Position of the search.
 #[derive(Clone, Copy, Debug, Default)]
@@ -42,7 +47,7 @@ impl Tree {
     ///
     /// # Errors
     /// [`TreeError::Corruption`], [`TreeError::Read`] or [`TreeError::UnknownVersion`]. *Nothing
-    /// was changed.*
+    /// was changed.* Later calls leave out a table that has had an error.
     pub fn scrub(&mut self, bytes_max: u64) -> Result<Scrubbed, TreeError> {
         let ScrubPosition { table: number, at } = self.scrub_position;
         let tables = self.tables_by_number();
@@ -53,7 +58,9 @@ impl Tree {
             return Ok(Scrubbed { bytes_read: 0, bytes_total });
         };
         let start = if table.meta.number == number { at } else { 0 };
-        let end = table.verify_part(start, bytes_max)?;
+        let end: u64 = table
+            .verify_part(start, bytes_max)
+            .inspect_err(|error| table.note_error(None, error))?;
         self.scrub_position = match end < table.meta.size {
             true => ScrubPosition { table: table.meta.number, at: end },
             false => ScrubPosition { table: table.meta.number + 1, at: 0 },
@@ -61,9 +68,27 @@ impl Tree {
         Ok(Scrubbed { bytes_read: end - start, bytes_total })
     }
 
+    /// Replaces the manifest if `damage` is in it, because all that it says is in memory. Returns whether it did.
+    ///
+    /// # Errors
+    /// [`TreeError::NoSpace`] or [`TreeError::Write`].
+    pub(crate) fn repair_manifest(&mut self, damage: &StorageDamage) -> Result<bool, TreeError> {
+        if damage.file != join(&self.disk.folder, manifest::NAME) {
+            return Ok(false);
+        }
+        self.check_poison()?;
+        let (version, next_number) = (&self.view.version, self.disk.next_number);
+        let whole = open::whole(version, next_number, &self.ids_deleted, &self.metadata);
+        let place = self.manifest.next_place();
+        let created = Manifest::create(&*self.disk.vfs, &self.disk.folder, place, &whole);
+        self.manifest = created.map_err(|error| self.failed(error))?;
+        Ok(true)
+    }
+
     fn tables_by_number(&self) -> Vec<Arc<Table>> {
         let skips = planted!(self.disk.options.mutants, ScrubSkipsLastLevel);
         let tables = self.view.version.tables().filter(|(level, _)| !skips || *level < LEVEL_MAX);
+        let tables = tables.filter(|(_, table)| !table.is_damaged());
         let mut tables: Vec<_> = tables.map(|(_, table)| table.clone()).collect();
         tables.sort_by_key(|table| table.meta.number);
         tables

@@ -69,6 +69,8 @@ pub struct Tree {
     pub(super) retired: Vec<Arc<Table>>,
     /// Position of the search for damage.
     pub(super) scrub_position: ScrubPosition,
+    /// True from a compaction that has met a corrupt block until a repair.
+    pub(super) is_compaction_blocked: bool,
     is_poisoned: bool,
     pub(super) counters: TreeCounters,
 }
@@ -121,6 +123,7 @@ impl Tree {
             flush_failed_at: None,
             retired: Vec::new(),
             scrub_position: ScrubPosition::default(),
+            is_compaction_blocked: false,
             is_poisoned: false,
             counters: TreeCounters::default(),
         };
@@ -162,6 +165,18 @@ impl Tree {
     /// Pins the current state.
     pub fn view(&self) -> ReadView {
         self.view.clone()
+    }
+
+    /// The current state.
+    pub(crate) fn current(&self) -> &ReadView {
+        &self.view
+    }
+
+    /// The current state under a memtable of its own, for [`ReadView::write_to_overlay`].
+    pub(crate) fn view_with_overlay(&self) -> ReadView {
+        let mut view: ReadView = self.view();
+        view.memtables.insert(0, Arc::new(Memtable::new(self.pool.clone())));
+        view
     }
 
     /// Pins the sealed memtables and the tables: later writes never become visible in the view.
@@ -225,6 +240,7 @@ impl Tree {
     /// Sets the watermarks in the metadata that the tree was opened with: there are no reads below
     /// them.
     pub fn set_watermarks(&mut self, watermarks: Watermarks) {
+        self.view.version.tables().for_each(|(_, table)| table.limit_applied(&watermarks.applied));
         self.watermarks = watermarks;
     }
 
@@ -306,6 +322,7 @@ impl Tree {
         kv_types::mark!(TableWritten);
         let sealed = self.sealed.front().expect("a flush has its memtable");
         let watermarks = sealed.watermarks.clone();
+        table.iter().for_each(|table| table.limit_applied(&watermarks.applied));
         let forgets = planted!(self.disk.options.mutants, FlushWithoutApplied);
         let edit = Edit {
             metadata: (!forgets).then(|| sealed.metadata.clone()),

@@ -87,6 +87,11 @@ pub struct Page {
 }
 
 impl ReadView {
+    /// Adds an entry that only this view sees, which must come from [`Tree::view_with_overlay`](super::Tree).
+    pub(crate) fn write_to_overlay(&self, key: &[u8], value: &[u8]) {
+        self.memtables[0].write(&[(key, value)]);
+    }
+
     /// The view of the tables alone.
     pub(super) fn tables(&self) -> Self {
         Self { memtables: Vec::new(), ..self.clone() }

@@ -208,9 +208,12 @@ impl Salvage {
         };
         let (mut outcomes, summary) = match engine.apply(shard, &[entry]) {
             StorageReply::Applied { outcomes, summary, .. } => (outcomes, summary),
-            StorageReply::Damaged(damage) => return Err(damage),
+            StorageReply::Damaged(damage) | StorageReply::Interrupted(damage) => {
+                return Err(damage);
+            }
             reply => unreachable!("an apply is not answered with {reply:?}"),
         };
+        engine.check_not_stalled(shard)?;
         if let Some(summary) = summary {
             (self.at, self.is_typed) = (self.at.max(summary.newest), true);
             self.last_write =

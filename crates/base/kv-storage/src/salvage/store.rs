@@ -9,9 +9,8 @@ use kv_types::storage::{Entry, StorageDamage, StorageReply};
 
 use super::Loss;
 use crate::causes::chain;
-use crate::engine::{ClosedEngine, Engine, TREE_FOLDER, damage_of};
+use crate::engine::{ClosedEngine, Engine, damage_of};
 use crate::log;
-use crate::lsm::salvage::rebuild_indexes;
 use crate::lsm::{TreeError, TreeOptions};
 use crate::mutants::Mutants;
 use crate::store::recovered;
@@ -31,7 +30,6 @@ impl Store {
     /// Opens a copy, and applies all entries of its log.
     pub(super) fn open(vfs: Arc<dyn Vfs>, incarnation: Incarnation) -> Result<Self, StorageDamage> {
         let options = TreeOptions::new(incarnation.0);
-        rebuild_indexes(&vfs, TREE_FOLDER, options).map_err(damage_of)?;
         let unreadable = |source| damage_of(TreeError::Read { file: "wal-*.log".into(), source });
         let log = log::check(&*vfs, incarnation).map_err(unreadable)?;
         let losses: Vec<Loss> =
@@ -72,9 +70,11 @@ impl Store {
     ) -> Result<(), (LogIndex, StorageDamage)> {
         let applied: LogIndex = self.engine.applied(shard).index;
         for entry in entries.iter().filter(|entry| entry.id.index > applied) {
-            if let StorageReply::Damaged(damage) = self.engine.apply(shard, slice::from_ref(entry))
-            {
-                return Err((entry.id.index, damage));
+            match self.engine.apply(shard, slice::from_ref(entry)) {
+                StorageReply::Damaged(damage) | StorageReply::Interrupted(damage) => {
+                    return Err((entry.id.index, damage));
+                }
+                _ => self.engine.check_not_stalled(shard).map_err(|it| (entry.id.index, it))?,
             }
         }
         Ok(())

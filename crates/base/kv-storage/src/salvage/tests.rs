@@ -91,7 +91,7 @@ fn a_corrupt_footer_index_or_filter_costs_nothing() {
         let disk = two_tables();
         let (path, size) = newest_table(&disk);
         disk.rot(&path, size - from_end, 0).unwrap();
-        assert!(Engine::open(Arc::new(disk.clone()), TreeOptions::new(OWNER)).is_err());
+        assert!(!crate::lsm::verify(&disk, TREE_FOLDER, OWNER).unwrap().damage.is_empty());
         assert_eq!(salvaged(disk), (200, false));
     }
 }

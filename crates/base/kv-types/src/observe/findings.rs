@@ -206,6 +206,27 @@ impl Findings {
             let text = format!("{node} has corrupt data: {damage}");
             self.add((Warning, Topic::Damage), &[*node], text, advice);
         }
+        if let Some(first) = report.corrupt.first() {
+            let mut text: String = format!("{node} cannot read some keys: {first}");
+            if report.corrupt.len() > 1 {
+                text += &format!(" (and {} more ranges)", report.corrupt.len() - 1);
+            }
+            if !report.stalled.is_empty() {
+                text += &format!("; it cannot apply the writes of {}", listed(&report.stalled));
+            }
+            let advice = "Check the drive. The node repairs the keys as soon as a replica with an intact copy is \
+                          reachable. If there is none, stop the node and use 'kv-node salvage', or restore a backup.";
+            self.add((Critical, Topic::Damage), &[*node], text, advice);
+        } else if report.corruption_count > 0 {
+            let text = format!("{node} has repaired corruption on its disk since it started");
+            self.add(
+                (Warning, Topic::Damage),
+                &[*node],
+                text,
+                "Check the drive, and then restart the node.",
+            );
+            self.0.last_mut().into_iter().for_each(|finding| finding.slows = false);
+        }
         if !report.diverged.is_empty() {
             let text = format!(
                 "the replicas of {} have diverged and are unavailable",

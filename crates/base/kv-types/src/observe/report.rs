@@ -55,6 +55,15 @@ pub struct Report {
     pub in_doubt_micros: u64,
     /// The shards that the node leads but does not serve, because their replicas have diverged.
     pub diverged: Vec<ShardId>,
+    /// The keys that the node cannot read and that no replica has supplied yet, each with the corrupt file.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub corrupt: Vec<String>,
+    /// The shards that the node cannot apply, because their next writes need such keys.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub stalled: Vec<ShardId>,
+    /// How often the node has found corruption in its LSM tree.
+    #[serde(skip_serializing_if = "is_default")]
+    pub corruption_count: u64,
     /// The members for which the node recently rejected a duplicate process, with that process's address.
     pub twins: Vec<(NodeId, Address)>,
     /// The state of the indexes. Only the meta leader reports it.

@@ -23,6 +23,7 @@ mod handshake;
 pub mod meeting;
 mod peer;
 mod refusal;
+pub mod repair;
 mod sharing;
 pub mod snapshot;
 mod txn_step;

@@ -138,6 +138,8 @@ pub enum PeerMessage {
     Zones(Arc<crate::zones::Zones>),
     /// A message by which followers watch the response time of a leader.
     Watchdog(WatchdogMessage),
+    /// The repair of corrupt rows.
+    Repair(Box<super::repair::RepairMessage>),
 }
 
 /// The messages by which followers detect a leader that is alive but too slow. A `stamp` is a reading of the asking

@@ -203,6 +203,8 @@ impl Refusal {
     pub const DOUBTFUL_TIME: u16 = 13;
     /// Error code: the request needs keys of an eventual keyspace, and the node reaches none of their replicas.
     pub const NO_REPLICA: u16 = 14;
+    /// Error code: the request needs keys that are corrupt on the node's disk, and are not repaired yet.
+    pub const CORRUPT: u16 = 15;
 
     /// Returns whether this is an authentication or permission error.
     pub fn is_denial(&self) -> bool {

@@ -214,6 +214,11 @@ impl RowsBuilder {
         true
     }
 
+    /// Returns whether there is no row yet.
+    pub fn is_empty(&self) -> bool {
+        self.bytes.is_empty()
+    }
+
     /// The chunk as number `sequence` of the snapshot `id`.
     pub fn seal(self, id: &SnapshotId, sequence: u64, is_last: bool) -> SnapshotChunk {
         let mut bytes = [VERSION, KIND_ROWS].to_vec();

@@ -100,7 +100,9 @@ impl Tap {
                 self.seen.push(Seen::Stranger(*from))
             }
             Output::Event(Event::MapChanged { .. }) => self.has_new_map = true,
-            Output::Event(Event::Damaged(_)) => self.seen.push(Seen::Damaged),
+            Output::Event(Event::Damaged(_) | Event::Interrupted(_)) => {
+                self.seen.push(Seen::Damaged)
+            }
             Output::Store(StorageRequest::Append(append)) => {
                 let own = append.writes.iter().filter(|write| write.shard == ShardId::LOCAL);
                 self.seen.extend(own.map(|write| Seen::Append(write.entries.clone())));

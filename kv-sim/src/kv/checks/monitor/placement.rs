@@ -130,6 +130,9 @@ impl Placement {
         if self.is_stopping || status.is_full || self.is_stalled(now) {
             return Ok(());
         }
+        if node.report().stalled.contains(&shard) {
+            return Ok(());
+        }
         let demotion = node.demotion();
         if let Some(demotion) = demotion.as_ref().filter(|demotion| demotion.is_slow) {
             let (own, peer): (u64, u64) = (demotion.own_micros, demotion.peer_micros);

@@ -180,7 +180,7 @@ fn pause_of(message: &PeerMessage, heartbeat: u64) -> Option<(&'static str, u64)
         PeerMessage::Schema(_) => ("schemas", SECOND),
         PeerMessage::Access(_) => ("rights", 0),
         PeerMessage::Txn(_) => ("transactions", 0),
-        PeerMessage::Snapshot(_) => ("snapshots", 0),
+        PeerMessage::Snapshot(_) | PeerMessage::Repair(_) => ("snapshots", 0),
         PeerMessage::Eventual(message) => match message.body {
             Body::Beacon(_) => ("beacons", SECOND / 2),
             Body::Compare(_) => ("comparisons", SECOND / 4),

@@ -43,6 +43,8 @@ enum Write {
 /// The part of a store that belongs to one shard.
 #[derive(Debug, Default)]
 pub(super) struct Replica {
+    /// True if it has stalled since its last snapshot.
+    was_stalled: bool,
     /// The hard state that was handed to the store last.
     pub(super) written: HardState,
     /// The same for the end of the log. After a snapshot it is only a lower bound.
@@ -272,7 +274,14 @@ impl Store {
             StorageReply::SnapshotInstalled { id, .. } => {
                 let replica: &mut Replica = self.replicas.of(id.shard);
                 replica.staged = None;
-                (replica.flushed, replica.last) = (id.last.index, replica.last.min(id.last));
+                replica.flushed = id.last.index;
+                // A stalled replica may have committed more than the snapshot holds, and must keep that.
+                if !std::mem::take(&mut replica.was_stalled) {
+                    replica.last = replica.last.min(id.last);
+                }
+            }
+            StorageReply::Corruption(report) => {
+                report.stalled.iter().for_each(|shard| self.replicas.of(*shard).was_stalled = true);
             }
             StorageReply::ShardRemoved { shard } => {
                 let replica: &mut Replica = self.replicas.of(*shard);

@@ -24,7 +24,7 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 use super::Replica;
 use crate::engine::{Io, IoToken, Kind, Outbox};
 use crate::kv::cluster::release::Release;
-use crate::kv::cluster::work::{AnyClient, shard_of, takes_no_time};
+use crate::kv::cluster::work::{AnyClient, takes_no_time};
 use crate::kv::note::{Applied, Note};
 
 /// Reads a part of the stored data, only to find damage.
@@ -34,7 +34,7 @@ type Scrubber = fn(&mut Replica) -> Result<Scrubbed, StorageDamage>;
 const SCRUB_BYTES: u64 = 16 * 1024;
 /// Parts of the store that are searched for damage, each at its own pace.
 pub(super) const SCRUBBERS: [Scrubber; 2] =
-    [|replica| replica.engine.scrub(SCRUB_BYTES), |replica| replica.log.scrub(SCRUB_BYTES)];
+    [|replica| Ok(replica.engine.scrub(SCRUB_BYTES)), |replica| replica.log.scrub(SCRUB_BYTES)];
 /// Interval at which a full disk is checked for space.
 const SPACE_INTERVAL: Duration = Duration::from_millis(200);
 /// The time for which newer users and roles wait for a busy disk: longer than a heartbeat, so that reports fall into
@@ -95,7 +95,7 @@ impl Replica {
     /// Returns true if something of the request's shard waits for the disk, which it must not
     /// overtake.
     fn must_wait(&self, request: &StorageRequest) -> bool {
-        let is_of_shard = |other: &StorageRequest| shard_of(other) == shard_of(request);
+        let is_of_shard = |other: &StorageRequest| other.shard() == request.shard();
         let in_flight = self.in_flight.iter().flat_map(|(_, write)| &write.engine);
         in_flight.chain(&self.queued.engine).any(is_of_shard)
     }
@@ -117,7 +117,7 @@ impl Replica {
                 }
             }
             request => {
-                let shard = shard_of(&request).map_or(0, |shard| shard.0).to_le_bytes();
+                let shard = request.shard().map_or(0, |shard| shard.0).to_le_bytes();
                 out.record(Kind::StorageRequest, &shard, || format!("{request:?}"));
                 self.reads.execute(&mut self.engine, &request, &mut results);
                 if let StorageRequest::RemoveShard { shard } = request {
@@ -178,7 +178,15 @@ impl Replica {
             out.note(Note::Misapplied(shard));
         }
         let mut reply = self.engine.apply(shard, other.as_deref().unwrap_or(entries));
-        let StorageReply::Applied { outcomes, states, .. } = &mut reply else { return Some(reply) };
+        let StorageReply::Applied { applied, outcomes, states, .. } = &mut reply else {
+            return Some(reply);
+        };
+        let count: usize = entries.partition_point(|entry| entry.id.index <= applied.index);
+        // The shard is stalled.
+        if count == 0 && !entries.is_empty() {
+            return Some(reply);
+        }
+        let entries: &[Entry] = &entries[..count];
         self.probe.on_applied(shard, entries, outcomes);
         if self.false_hashes.contains(&shard) {
             states.iter_mut().for_each(|state| state.hash = !state.hash);
@@ -370,6 +378,7 @@ impl Replica {
                     None
                 }
             };
+            self.queued.step |= self.engine.is_work_due();
         }
     }
 

@@ -24,7 +24,7 @@ use kv_storage::writer::LogWriter;
 use kv_types::access::Caller;
 use kv_types::cluster::Identity;
 use kv_types::id::{Address, NodeId, RequestHandle, ShardId};
-use kv_types::storage::{StorageDamage, StorageReply};
+use kv_types::storage::{Reopen, StorageDamage, StorageReply};
 use kv_types::time::Instant;
 use kv_types::wire::{self, ClientReply, Frame, Refusal, ReplyFrame};
 
@@ -75,7 +75,7 @@ pub struct Replica {
     /// Last operation of a store that was given up; results up to here are ignored.
     void_token: u64,
     /// Damage that makes a reopening of the store necessary, if there is any.
-    damage: Option<StorageDamage>,
+    damage: Option<Reopen>,
     /// True if the store has to apply something else than the log holds.
     misapplies: bool,
     /// Shards whose states the store reports with a wrong hash, until they are removed.
@@ -245,7 +245,7 @@ impl Replica {
     }
 
     /// Damage that makes a reopening of the store necessary, if there is any.
-    pub(in crate::kv) fn take_damage(&mut self) -> Option<StorageDamage> {
+    pub(in crate::kv) fn take_damage(&mut self) -> Option<Reopen> {
         self.damage.take()
     }
 

@@ -349,7 +349,7 @@ fn engines_equal_each_other_after_random_snapshots() {
 
 /// If stored data cannot be read, the receiver never gets a part for the whole.
 #[test]
-fn damage_met_while_sending_is_told_and_ends_everything() {
+fn a_corrupt_block_ends_the_sending_of_its_shard() {
     let (disk, mut source) = engine_with(Mutants::NONE);
     for number in 0..200 {
         apply_op(&mut source, SHARD, put(&format!("k{number}"), vec![1; 3_000]));
@@ -361,10 +361,10 @@ fn damage_met_while_sending_is_told_and_ends_everything() {
     let id = open_snapshot(&mut source, 1);
     assert!(read_chunk(&mut source, id, 0).is_some());
     disk.rot(&format!("tree/{name}"), 100, 1).unwrap();
-    let mut replies = (1..9).map(|sequence| source.read_snapshot(id, sequence));
-    let damaged = replies.find(|reply| matches!(reply, StorageReply::Damaged(_)));
-    let damaged = damaged.expect("all of it is read");
-    assert_eq!(source.open_snapshot(SHARD, 2), damaged);
-    assert_eq!(source.install_snapshot(id), Some(damaged.clone()));
-    assert_eq!(source.remove_shard(SHARD), Some(damaged));
+    let chunks: Vec<_> =
+        (1..9).map_while(|sequence| read_chunk(&mut source, id, sequence)).collect();
+    assert!(chunks.iter().all(|chunk| !chunk.is_last));
+    assert!(source.has_corrupt_blocks(SHARD) && source.damage().is_none());
+    let again = open_snapshot(&mut source, 2);
+    assert_eq!(read_chunk(&mut source, again, 0), None);
 }

@@ -111,7 +111,7 @@ impl Pass {
         if !is_forced && *threshold == Threshold::Never {
             return 0;
         }
-        // A table that cannot be read is left to the scrub, whose finding does not stop the node.
+        // The table has noted the error, and is rewritten after its repair.
         let Ok(sample) = Sample::take(inputs, table, older, *threshold) else { return 0 };
         let garbage: u64 = size * sample.garbage_count / SAMPLE_COUNT;
         table.set_garbage_bytes(garbage);

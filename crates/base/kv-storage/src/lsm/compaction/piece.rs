@@ -150,6 +150,10 @@ impl Piece {
         while self.done < end {
             self.old.take_if(|old| old.is_at_end());
             self.plan_next_key(&disk.options)?;
+            // A repair may have left the next old table without entries.
+            if self.old.as_ref().is_some_and(RunCursor::is_at_end) {
+                continue;
+            }
             let newer = self.newer.entry().filter(|_| self.resume_at.is_none());
             let old = self.old.as_ref().map(|old| (old.key(), old.value()));
             let ((key, value), is_newer) = match (newer, old) {
@@ -234,12 +238,9 @@ impl Piece {
         Ok(())
     }
 
-    /// Gives up.
-    pub(crate) fn abort(self, disk: &Disk, error: &TreeError) {
-        let begun = self.builder.map(|builder| builder.number());
-        let complete = self.outputs.iter().map(|table| table.meta.number);
-        for number in complete.chain(begun) {
-            disk.discard_after(error, number);
-        }
+    /// Gives up, and returns the tables that it has written or begun.
+    pub(crate) fn into_table_numbers(self) -> impl Iterator<Item = u64> {
+        let begun: Option<u64> = self.builder.map(|builder| builder.number());
+        self.outputs.into_iter().map(|table| table.meta.number).chain(begun)
     }
 }

@@ -5,7 +5,7 @@
 //! 1. Tables of deleted local ids are dropped, which writes nothing.
 //! 2. A minor merge empties level 0, because every table there slows down all reads.
 //! 3. A major merge frees levels for the next minor ones.
-//! 4. Garbage is collected.
+//! 4. Garbage is collected, and repaired tables are rewritten.
 //!
 //! On a nearly full disk, garbage comes before the merges, which take space for a while and may free none. Nothing
 //! begins that would not fit, and what has failed for lack of space waits until there is more.
@@ -125,6 +125,11 @@ impl Schedule {
         self.may_have_task = true;
     }
 
+    /// Makes the merges under way begin at the first key again.
+    pub(crate) fn rewind_merges(&mut self) {
+        self.minor.iter_mut().chain(&mut self.major).for_each(|merge| merge.resume_at.clear());
+    }
+
     /// Returns whether a collection has been asked for and has not begun.
     pub(crate) fn is_collection_waiting(&self) -> bool {
         self.next_collection.is_some()
@@ -241,7 +246,7 @@ impl Schedule {
                     self.pass.as_ref().and_then(|pass| pass.live_bytes(table));
                 let has_deleted_keys: bool =
                     inputs.clean_from.iter().any(|(id, from)| may_hold(table, *id, *from));
-                if chosen.is_none() && !has_deleted_keys {
+                if chosen.is_none() && !has_deleted_keys && !table.is_due_for_rewrite() {
                     continue;
                 }
                 let live_bytes: u64 = chosen.unwrap_or(table.meta.size);

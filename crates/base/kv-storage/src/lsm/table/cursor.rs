@@ -87,11 +87,7 @@ impl<'a> RunCursor<'a> {
     }
 
     fn enter_next_block(&mut self) -> Result<(), TreeError> {
-        self.block += 1;
-        if self.run.get(self.table).is_some_and(|table| self.block == table.index.block_count()) {
-            self.table += 1;
-            self.block = 0;
-        }
+        self.pass_block();
         if !self.load()? {
             return Ok(());
         }
@@ -102,20 +98,34 @@ impl<'a> RunCursor<'a> {
         }
     }
 
-    /// Gets the block at which the walk is. Returns false at the end of the run.
+    fn pass_block(&mut self) {
+        self.block += 1;
+        if self.run.get(self.table).is_some_and(|table| self.block == table.index.block_count()) {
+            self.table += 1;
+            self.block = 0;
+        }
+    }
+
+    /// Gets the block at which the walk is, or the next one with entries. Returns false at the end of the run.
     fn load(&mut self) -> Result<bool, TreeError> {
-        let Some(table) = self.run.get(self.table) else {
-            self.entries = None;
-            return Ok(false);
-        };
-        let block = match &mut self.reader {
-            Reader::Cached(cache) => table.cached_block(self.block, cache)?,
-            Reader::Streaming(ahead) => {
-                if ahead.is_empty() {
-                    ahead.extend(table.span(self.block, SPAN_BYTES)?);
+        let block: Bytes = loop {
+            let Some(table) = self.run.get(self.table) else {
+                self.entries = None;
+                return Ok(false);
+            };
+            let block: Bytes = match &mut self.reader {
+                Reader::Cached(cache) => table.cached_block(self.block, cache)?,
+                Reader::Streaming(ahead) => {
+                    if ahead.is_empty() {
+                        ahead.extend(table.span(self.block, SPAN_BYTES)?);
+                    }
+                    ahead.pop_front().expect("a span has at least one block")
                 }
-                ahead.pop_front().unwrap_or_default()
+            };
+            if !block.is_empty() {
+                break block;
             }
+            self.pass_block();
         };
         let is_block = match &mut self.entries {
             Some(entries) => entries.reset(block),

@@ -112,7 +112,7 @@ impl Index {
         (words + 4 * self.ends.capacity() + self.separators.capacity()) as u64
     }
 
-    fn separator(&self, block: usize) -> &[u8] {
+    pub(super) fn separator(&self, block: usize) -> &[u8] {
         let start = if block == 0 { 0 } else { self.ends[block - 1] };
         &self.separators[start as usize..self.ends[block] as usize]
     }

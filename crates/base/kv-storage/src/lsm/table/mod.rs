@@ -34,20 +34,24 @@
 
 mod builder;
 mod cursor;
+mod damage;
 mod index;
+mod recover;
 pub(super) mod salvage;
 mod verify;
 
 use std::io;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
+use kv_types::id::LogIndex;
 use kv_types::machine::UnknownFormat;
 use serde::{Deserialize, Serialize};
 
 pub(super) use builder::{TableBuilder, TableLayout};
 pub(super) use cursor::{Reader, Run, RunCursor};
+use damage::Damage;
 use index::Index;
 pub(super) use verify::{Suspect, verify};
 
@@ -57,6 +61,7 @@ use super::cache::{CacheAccess, Slots};
 use super::error::{Corruption, Malformed, TreeError, UnknownVersion};
 use super::key::{KEY_BYTES_MAX, VALUE_BYTES_MAX, prefix_of};
 use super::options::TreeOptions;
+use super::retention::AppliedIndexes;
 use crate::mutants::Mutants;
 use crate::vfs::{Vfs, VfsFile, join};
 
@@ -120,17 +125,21 @@ pub(super) struct Table {
     path: String,
     owner: u64,
     mutants: Mutants,
-    file: Box<dyn VfsFile>,
+    /// None if it is missing.
+    file: Option<Box<dyn VfsFile>>,
     footer: Footer,
     index: Index,
     bloom: Bloom,
     slots: Arc<Slots>,
     /// The last estimate of the bytes that a rewrite would free.
     garbage_bytes: AtomicU64,
+    /// The table has no rows of later entries.
+    applied: OnceLock<AppliedIndexes>,
+    damage: Damage,
 }
 
 impl Table {
-    /// Opens a table that the manifest lists.
+    /// Opens a table whose footer, index and filter are intact.
     pub(super) fn open(
         vfs: &dyn Vfs,
         folder: &str,
@@ -146,7 +155,7 @@ impl Table {
             }
             Err(source) => return Err(TreeError::Read { file: path, source }),
         };
-        let place = Place { file: &*file, path: &path, owner, number: meta.number };
+        let place = Place { file: Some(&*file), path: &path, owner, number: meta.number };
         let size = file.size().map_err(|source| place.unreadable(source))?;
         if size != meta.size {
             let what = "the table has another size than the manifest says";
@@ -159,8 +168,33 @@ impl Table {
         let index = Index::parse(&content, footer.filter_at, &meta)
             .map_err(|_| place.malformed(footer.index_at))?;
         let slots = Arc::new(Slots::new(index.block_count()));
-        let (mutants, garbage_bytes) = (options.mutants, AtomicU64::new(0));
-        Ok(Self { meta, path, owner, mutants, file, footer, index, bloom, slots, garbage_bytes })
+        let (mutants, file) = (options.mutants, Some(file));
+        let (garbage_bytes, applied, damage) = Default::default();
+        Ok(Self {
+            meta,
+            path,
+            owner,
+            mutants,
+            file,
+            footer,
+            index,
+            bloom,
+            slots,
+            garbage_bytes,
+            applied,
+            damage,
+        })
+    }
+
+    /// Notes that the table has no rows of later entries, unless an earlier bound is known.
+    pub(super) fn limit_applied(&self, applied: &AppliedIndexes) {
+        self.applied.get_or_init(|| Arc::clone(applied));
+    }
+
+    /// The last entry of a local id whose rows the table may have.
+    pub(super) fn applied(&self, local_id: u32) -> LogIndex {
+        let of_id = |all: &AppliedIndexes| all.get(&local_id).copied().unwrap_or_default();
+        self.applied.get().map_or(LogIndex(u64::MAX), of_id)
     }
 
     /// The last estimate of the bytes that a rewrite would free; zero before the first one.
@@ -233,6 +267,9 @@ impl Table {
         let Some(first) = self.index.block_for(target) else { return Ok(None) };
         for number in first..self.index.block_count() {
             let block = self.cached_block(number, cache)?;
+            if block.is_empty() {
+                continue;
+            }
             match block::find(&block, target, prefix_bytes).map_err(|_| self.malformed(number))? {
                 Lookup::Found(found) => {
                     let value = block.slice(found.value);
@@ -257,7 +294,11 @@ impl Table {
             .map_or_else(|| self.index.block_count(), |number| number + 1);
         // The block for the target may begin with it; then the key ends the block before.
         for number in (0..count).rev() {
-            let found = block::key_below(self.cached_block(number, cache)?, target);
+            let block: Bytes = self.cached_block(number, cache)?;
+            if block.is_empty() {
+                continue;
+            }
+            let found = block::key_below(block, target);
             if let found @ Some(_) = found.map_err(|_| self.malformed(number))? {
                 return Ok(found);
             }
@@ -318,13 +359,24 @@ impl Table {
         Ok(block)
     }
 
+    /// The content of a block, which is empty if a repair has left it without entries.
     fn block(&self, number: usize) -> Result<Bytes, TreeError> {
+        if let Some(block) = self.replacement(number) {
+            return Ok(block);
+        }
         let (start, end) = self.index.section(number);
-        Ok(self.place().section(start, end)?.into())
+        let content = self.place().section(start, end);
+        Ok(content.inspect_err(|error| self.note_error(Some(number), error))?.into())
     }
 
     /// Reads the blocks from `first` on, as many as fit into `bytes_max` and at least one.
     fn span(&self, first: usize, bytes_max: u64) -> Result<Vec<Bytes>, TreeError> {
+        // One by one, a walk gets as far as the corrupt block, and the table learns which one that is.
+        let blocks = (!self.is_damaged()).then(|| self.intact_span(first, bytes_max).ok());
+        blocks.flatten().map_or_else(|| Ok(vec![self.block(first)?]), Ok)
+    }
+
+    fn intact_span(&self, first: usize, bytes_max: u64) -> Result<Vec<Bytes>, TreeError> {
         let (start, _) = self.index.section(first);
         let last = self.last_of_span(first, bytes_max);
         let (_, end) = self.index.section(last);
@@ -355,7 +407,7 @@ impl Table {
 
     fn place(&self) -> Place<'_> {
         let Self { file, path, owner, .. } = self;
-        Place { file: &**file, path, owner: *owner, number: self.meta.number }
+        Place { file: file.as_deref(), path, owner: *owner, number: self.meta.number }
     }
 }
 
@@ -409,7 +461,7 @@ impl Footer {
 
 /// The place that a section's checksum covers besides its bytes, and that an error names.
 struct Place<'a> {
-    file: &'a dyn VfsFile,
+    file: Option<&'a dyn VfsFile>,
     path: &'a str,
     owner: u64,
     number: u64,
@@ -432,8 +484,9 @@ impl Place<'_> {
         end: u64,
         read: impl Fn(&dyn VfsFile, &mut [u8]) -> io::Result<usize>,
     ) -> Result<Vec<u8>, TreeError> {
+        let file = self.file.ok_or_else(|| corruption(self.path, 0, "the table is missing"))?;
         let mut bytes = vec![0; (end - start) as usize];
-        let count = read(self.file, &mut bytes).map_err(|source| self.unreadable(source))?;
+        let count = read(file, &mut bytes).map_err(|source| self.unreadable(source))?;
         match count == bytes.len() {
             true => Ok(bytes),
             false => Err(corruption(self.path, start + count as u64, "the file ends early")),

@@ -41,7 +41,8 @@ pub(crate) fn verify(
         }
         Err(source) => return Err(TreeError::Read { file: path, source }),
     };
-    let place = Place { file: &*file, path: &path, owner: suspect.owner, number: suspect.number };
+    let place =
+        Place { file: Some(&*file), path: &path, owner: suspect.owner, number: suspect.number };
     let size = file.size().map_err(|source| place.unreadable(source))?;
     if let Some(meta) = suspect.listed
         && meta.size != size

@@ -66,18 +66,18 @@ pub(super) fn build(compression: bool) -> (Files, History) {
 /// Reads everything. Returns true if the damage was found.
 fn is_found(files: &Files, history: &History) -> bool {
     let disk = disk_of(files);
-    let result = open(&disk).and_then(|(tree, index)| {
+    let result = open(&disk).and_then(|(mut tree, index)| {
         let mut rng = Rng::fork(1, "damage");
         let rows = rows(&tree.view(), index, &mut rng)?;
         // A scan passes over old versions without a look.
         tree.view().verify()?;
-        Ok((rows, index))
+        Ok((rows, index, !tree.find_corruption().0.is_empty()))
     });
     match result {
-        Ok((rows, index)) => {
+        Ok((rows, index, is_recovered)) => {
             assert_eq!(index, history.index(), "an older state was taken for the newest");
             assert_eq!(rows, history.rows(index, index));
-            false
+            is_recovered
         }
         Err(TreeError::Corruption(damage)) => {
             assert!(damage.file.starts_with(FOLDER), "{damage}");

@@ -34,7 +34,7 @@ fn told() -> StorageDamage {
 
 /// Opens a directory on which a node had found damage.
 fn open_told(disk: &SimDisk) -> Result<Opened, OpenError> {
-    open(Arc::new(disk.clone()), OpenOptions { damage: Some(told()), ..options() })
+    open(Arc::new(disk.clone()), OpenOptions { reopen: Some(Reopen::Rebuild(told())), ..options() })
 }
 
 fn aside(disk: &SimDisk) -> Vec<(String, Vec<u8>)> {

@@ -194,11 +194,12 @@ impl Directory {
             let was_applied = |entry: &&Entry| model.since.iter().any(|it| it.entry == **entry);
             let rest = group.entries.iter().skip(count).take_while(was_applied);
             for entry in rest {
-                if let StorageReply::Damaged(damage) =
+                if let StorageReply::Interrupted(damage) =
                     engine.apply(shard, std::slice::from_ref(entry))
                 {
                     return Err(damage);
                 }
+                engine.check_not_stalled(shard)?;
             }
             let state = model.state_at(engine.applied(shard).index);
             assert_eq!(engine.applied(shard), state.applied);
@@ -209,15 +210,19 @@ impl Directory {
                     StorageReply::Read { result: Ok(Answer::Found(found)), .. } => {
                         assert_eq!(found.as_ref(), Some(expected));
                     }
-                    StorageReply::Read { result: Err(ReadError::Damaged(damage)), .. } => {
-                        return Err(damage);
+                    StorageReply::Read { result: Err(ReadError::Corrupt(range)), .. } => {
+                        return Err(range.damage);
                     }
                     other => panic!("not the reply to a read: {other:?}"),
                 }
             }
             assert_eq!(engine.scan(shard)?, state.rows());
         }
-        Ok(())
+        // A table with intact blocks is read all the same.
+        match engine.work().unwrap().pop() {
+            Some(StorageReply::Corruption(mut report)) => Err(report.found.remove(0)),
+            _ => Ok(()),
+        }
     }
 
     /// Returns true if damage here can look like a torn tail: in the last batch, which nothing

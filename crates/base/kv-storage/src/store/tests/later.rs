@@ -84,8 +84,10 @@ fn refusal(disk: &SimDisk) -> Option<String> {
             Some(chain(&error))
         }
         Err(error) => panic!("{error:?}"),
-        Ok(opened) => {
-            assert!(opened.recovered.damage.is_some(), "it was changed");
+        Ok(mut opened) => {
+            let is_reported = |it: &StorageReply| matches!(it, StorageReply::Corruption(_));
+            let is_corrupt = opened.engine.work().unwrap().iter().any(is_reported);
+            assert!(opened.recovered.damage.is_some() || is_corrupt, "it was changed");
             None
         }
     }

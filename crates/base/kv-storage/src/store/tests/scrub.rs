@@ -52,30 +52,54 @@ fn scrub(mut part: impl FnMut() -> Result<Scrubbed, StorageDamage>) -> Option<St
     None
 }
 
+/// The same for the tree, which reports with its next step.
+fn scrub_tree(engine: &mut Engine) -> Option<String> {
+    scrub(|| Ok(engine.scrub(PART)));
+    engine.work().unwrap().into_iter().find_map(|reply| match reply {
+        StorageReply::Corruption(mut report) => Some(report.found.pop()?.file),
+        _ => None,
+    })
+}
+
 /// Damages each byte of each file while the store is open, and looks for it.
 fn scrub_check(mutants: Mutants) {
     let disk = SimDisk::new();
     let mut opened = filled(&disk, mutants);
-    assert_eq!(scrub(|| opened.engine.scrub(PART)), None);
+    let cache = |stats: crate::lsm::TreeStats| (stats.cached_bytes, stats.cache_misses);
+    let before = cache(opened.engine.stats().unwrap());
+    assert_eq!(scrub(|| Ok(opened.engine.scrub(PART))), None);
+    assert_eq!(cache(opened.engine.stats().unwrap()), before, "it goes past the cache");
+    assert_eq!(scrub_tree(&mut opened.engine), None);
     assert_eq!(scrub(|| opened.log.scrub(PART)), None);
-    let before = opened.engine.stats().unwrap();
     let is_read = |path: &String| !path.starts_with("spare") && path != IDENTITY_FILE;
+    let disk = SimDisk::new();
+    let _opened = filled(&disk, mutants);
     for (path, bytes) in files(&disk).into_iter().filter(|(path, _)| is_read(path)) {
         let end = bytes.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1);
-        for at in (0..end).step_by(scaled(23, 1)) {
+        for at in (0..end).step_by(scaled(61, 1)) {
+            // A table is reported only once.
+            let disk = SimDisk::new();
+            let mut opened = filled(&disk, mutants);
             disk.rot(&path, at as u64, 5).unwrap();
             let found = match path.starts_with("tree/") {
-                true => scrub(|| opened.engine.scrub(PART)),
+                true => scrub_tree(&mut opened.engine),
                 false => scrub(|| opened.log.scrub(PART)),
             };
             assert_eq!(found.as_ref(), Some(&path), "byte {at}");
-            disk.rot(&path, at as u64, 5).unwrap();
+            assert!(opened.engine.damage().is_none(), "the engine goes on");
         }
     }
-    let after = opened.engine.stats().unwrap();
-    let cache = |stats: &crate::lsm::TreeStats| (stats.cached_bytes, stats.cache_misses);
-    assert_eq!(cache(&after), cache(&before), "it goes past the cache");
-    assert!(opened.engine.damage().is_none(), "the engine goes on");
+}
+
+#[test]
+fn a_corrupt_manifest_is_written_anew() {
+    let disk = SimDisk::new();
+    let mut opened = filled(&disk, Mutants::NONE);
+    disk.rot("tree/MANIFEST", 3, 5).unwrap();
+    assert_eq!(scrub_tree(&mut opened.engine).as_deref(), Some("tree/MANIFEST"));
+    drop(opened);
+    let opened = open(Arc::new(disk), small_options(Mutants::NONE)).unwrap();
+    assert_eq!((opened.recovered.damage, opened.engine.applied(ShardId(1)).index.0), (None, 60));
 }
 
 #[test]
@@ -100,7 +124,7 @@ fn a_missing_table_is_found() {
     let table = tables.iter().find(|name| name.starts_with("table-")).unwrap();
     let path = format!("{TREE_FOLDER}/{table}");
     disk.remove(&path).unwrap();
-    assert_eq!(scrub(|| opened.engine.scrub(PART)), Some(path));
+    assert_eq!(scrub_tree(&mut opened.engine), Some(path));
 }
 
 #[test]
@@ -111,7 +135,7 @@ fn a_cycle_goes_on_where_it_was() {
         opened.engine.scrub_from(thousandths);
         let mut read = 0;
         loop {
-            let scrubbed = opened.engine.scrub(PART).unwrap();
+            let scrubbed = opened.engine.scrub(PART);
             read += scrubbed.bytes_read;
             if scrubbed.bytes_read == 0 {
                 return read * 1_000 / scrubbed.bytes_total;

@@ -97,6 +97,9 @@ fn read_past(
         let limit = PageLimit { rows: 1 + rng.below(30) as u32, bytes: rng.below(3_000) as u32 };
         let query = Query::Scan { range: range.clone(), limit };
         let page = match engine.read(&Read { handle, shard, at_least, timestamp, query }) {
+            StorageReply::Read { result: Err(ReadError::Corrupt(range)), .. } => {
+                return Err(Stop::Damaged(range.damage));
+            }
             StorageReply::Read { result: Err(ReadError::Damaged(damage)), .. } => {
                 return Err(Stop::Damaged(damage));
             }
@@ -180,8 +183,11 @@ impl World {
             let reply = engine.apply(shard, std::slice::from_ref(entry));
             let outcomes = vec![(entry.id.index, outcome.clone())];
             match reply {
-                StorageReply::Damaged(damage) => return Err(Stop::Damaged(damage)),
+                StorageReply::Interrupted(damage) | StorageReply::Damaged(damage) => {
+                    return Err(Stop::Damaged(damage));
+                }
                 reply => {
+                    engine.check_not_stalled(shard).map_err(Stop::Damaged)?;
                     assert_applied(reply, shard, entry.id, outcomes);
                 }
             }
@@ -250,9 +256,10 @@ impl World {
         let mut state = model.state.clone();
         outcomes.extend(entries.iter().map(|entry| (entry.id.index, state.apply(entry))));
         let reply = engine.apply(shard, entries);
-        if let StorageReply::Damaged(damage) = reply {
+        if let StorageReply::Interrupted(damage) | StorageReply::Damaged(damage) = reply {
             return Err(Stop::Damaged(damage));
         }
+        engine.check_not_stalled(shard).map_err(Stop::Damaged)?;
         assert_applied(reply, shard, last.id, outcomes.clone());
         model.state = state;
         self.met.operations += entries.len() as u64;
@@ -288,6 +295,9 @@ impl World {
         let read = Read { handle, shard, at_least, timestamp, query };
         self.met.operations += 1;
         match self.store().engine.read(&read) {
+            StorageReply::Read { result: Err(ReadError::Corrupt(range)), .. } => {
+                Err(Stop::Damaged(range.damage))
+            }
             StorageReply::Read { result: Err(ReadError::Damaged(damage)), .. } => {
                 Err(Stop::Damaged(damage))
             }
@@ -327,6 +337,9 @@ impl World {
                     applied.into_iter().for_each(flush);
                 }
                 StorageReply::Damaged(damage) => return Err(Stop::Damaged(damage)),
+                StorageReply::Corruption(mut report) => {
+                    return Err(Stop::Damaged(report.found.remove(0)));
+                }
                 other => panic!("not a reply of upkeep: {other:?}"),
             }
         }

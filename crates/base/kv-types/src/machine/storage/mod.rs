@@ -17,8 +17,8 @@
 //! - An append for which the disk has no room is repeated until it succeeds; later appends wait.
 //! - A write or sync that fails for any other reason has no reply: the process must stop, because
 //!   the content of the disk is unknown.
-//! - Damaged or unreadable bytes are always reported ([`StorageReply::Damaged`],
-//!   [`ReadError::Damaged`]).
+//! - Damaged or unreadable bytes are always reported: those of an SSTable by [`StorageReply::Corruption`] and
+//!   [`ReadError::Corrupt`], and all others by [`StorageReply::Damaged`] and [`ReadError::Damaged`].
 //!
 //! A driver cannot send a message too early: the node itself holds back messages until the writes
 //! on which they depend are durable.
@@ -26,6 +26,7 @@
 pub(crate) mod entry;
 pub(crate) mod outcome;
 
+use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
@@ -33,10 +34,11 @@ use serde::{Deserialize, Serialize};
 
 use crate::cluster::{ClusterMap, Identity};
 use crate::group::Configuration;
-use crate::id::{AppendId, LogId, LogIndex, RequestHandle, ShardId, Timestamp};
+use crate::id::{AppendId, LogId, LogIndex, NodeId, RequestHandle, ShardId, Timestamp};
 use crate::level::FormatLevel;
 use crate::machine::{Query, Summary, Transactions};
 use crate::read::Answer;
+use crate::wire::repair::{CorruptRange, Corruption, RangeCopy, RowRange};
 use crate::wire::snapshot::{ChunkRefusal, SnapshotChunk};
 
 pub use crate::base::damage::StorageDamage;
@@ -147,6 +149,53 @@ pub enum StorageRequest {
         /// The shard.
         shard: ShardId,
     },
+    /// Read the first rows of a range for another replica. Answered by [`StorageReply::RangeCopied`], unless none can
+    /// be read.
+    CopyRange {
+        /// The node that has asked.
+        to: NodeId,
+        /// The rows.
+        range: RowRange,
+    },
+    /// Take rows of another replica in place of corrupt ones. If they are of use, [`StorageReply::Corruption`] follows.
+    RepairRange(Box<RangeCopy>),
+}
+
+impl StorageRequest {
+    /// The shard of a request for the applied state; none for the others.
+    pub fn shard(&self) -> Option<ShardId> {
+        match self {
+            Self::Apply { shard, .. }
+            | Self::OpenSnapshot { shard, .. }
+            | Self::DropStaged { shard }
+            | Self::RemoveShard { shard } => Some(*shard),
+            Self::Read(read) => Some(read.shard),
+            Self::ReadSnapshot { id, .. }
+            | Self::CloseSnapshot { id }
+            | Self::StageChunk { id, .. }
+            | Self::InstallSnapshot { id } => Some(id.shard),
+            Self::CopyRange { range, .. } => Some(range.shard),
+            Self::RepairRange(copy) => Some(copy.range.shard),
+            Self::Append(_) | Self::Release { .. } | Self::StoreIdentity(_) => None,
+        }
+    }
+}
+
+/// The reason for which a node opens its store again.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Reopen {
+    /// To set all data aside, and to rebuild them from the other nodes.
+    Rebuild(StorageDamage),
+    /// To replay the log after [`StorageReply::Interrupted`]. All data stay.
+    Replay(StorageDamage),
+}
+
+impl Reopen {
+    /// The cause.
+    pub fn damage(&self) -> &StorageDamage {
+        let (Self::Rebuild(damage) | Self::Replay(damage)) = self;
+        damage
+    }
 }
 
 /// A read of one shard at one timestamp.
@@ -179,7 +228,7 @@ pub enum StorageReply {
         /// The log's counters after the append.
         counters: LogCounters,
     },
-    /// The entries are applied.
+    /// The entries are applied, or only the first ones if the shard has [stalled](Corruption::stalled).
     Applied {
         /// The shard.
         shard: ShardId,
@@ -228,6 +277,18 @@ pub enum StorageReply {
     /// A check of stored bytes found damage in data that no request has needed yet. The store goes
     /// on.
     Decayed(StorageDamage),
+    /// An apply has met a corrupt block unprepared, and the store carries out no more requests. Its files are as
+    /// usable as after a crash.
+    Interrupted(StorageDamage),
+    /// The corruption in the SSTables has changed.
+    Corruption(Box<Corruption>),
+    /// Rows were read for another replica.
+    RangeCopied {
+        /// The node that has asked.
+        to: NodeId,
+        /// The rows.
+        copy: Box<RangeCopy>,
+    },
     /// The snapshot is open, unless the shard has applied nothing.
     SnapshotOpened {
         /// The snapshot. If the shard has applied nothing, `last` is [`LogId::default`], and it is
@@ -300,6 +361,9 @@ pub enum ReadError {
     /// The stored bytes are damaged or cannot be read.
     #[error(transparent)]
     Damaged(StorageDamage),
+    /// The read needs a corrupt block. The store goes on.
+    #[error(transparent)]
+    Corrupt(Box<CorruptRange>),
     /// Answers that clients have not taken yet use all the room for reads.
     #[error("there is no room for what would be read")]
     NoRoom,

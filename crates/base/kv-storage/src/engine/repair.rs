@@ -1,0 +1,273 @@
+//! Corrupt blocks of SSTables, which cost only the requests that need them until they are replaced.
+//!
+//! The engine reports the ranges of rows that it lacks ([`StorageReply::Corruption`]), and its node fetches them from
+//! other replicas, page by page. When all pages of some blocks are there, a flush makes the state durable that they
+//! belong to. Then they replace the blocks in memory, and a compaction rewrites the table.
+//!
+//! A shard whose next entries need such rows is *stalled*. The other replicas are soon ahead of it, so their rows are
+//! of no use, and it needs a snapshot. That gives the shard a new local id, after which the blocks need none of its
+//! rows.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use kv_types::id::ShardId;
+use kv_types::storage::{StorageDamage, StorageReply};
+use kv_types::wire::repair::{CorruptRange, Corruption, RangeCopy, RowRange};
+use kv_types::wire::snapshot::ChunkContent;
+
+use super::Engine;
+use super::staging::{is_row, stored_key};
+use super::stored::Shard;
+use crate::lsm::repair::{Copy, CorruptBlocks, Rows};
+use crate::lsm::{Tree, TreeError};
+
+const LOCAL_ID_BYTES: usize = 4;
+const VERSION_BYTES: usize = 8;
+
+/// The repairs under way.
+#[derive(Debug, Default)]
+pub(super) struct Repairs {
+    open: Vec<Repair>,
+    pub(super) stalled: BTreeSet<ShardId>,
+    /// What was found since the last report.
+    pub(super) found: Vec<StorageDamage>,
+    /// The last report, without its findings.
+    reported: Corruption,
+    /// True if the next report may differ.
+    pub(super) is_report_due: bool,
+    /// The most bytes of blocks to replace, because their rows stay in memory for a while.
+    pub(super) bytes_max: u64,
+    /// The periodic checks since the last finding.
+    check_count: u64,
+}
+
+#[derive(Debug)]
+struct Repair {
+    blocks: CorruptBlocks,
+    /// For each local id whose rows are not all there, the stored key with which the next page begins.
+    missing: BTreeMap<u32, Vec<u8>>,
+    rows: Rows,
+    /// Once nothing is missing: the number of the seal whose flush lets the rows be used.
+    seal: Option<u64>,
+}
+
+impl Repair {
+    fn range(&self, shard: ShardId, local_id: u32) -> CorruptRange {
+        let id: [u8; LOCAL_ID_BYTES] = local_id.to_be_bytes();
+        let without_id = |key: &[u8]| key.strip_prefix(&id).map(Bytes::copy_from_slice);
+        let from: &[u8] = self.missing.get(&local_id).unwrap_or_else(|| self.blocks.bounds.start());
+        let from: Bytes = without_id(from).unwrap_or_default();
+        let rows = RowRange { shard, from, last: without_id(self.blocks.bounds.end()) };
+        CorruptRange { rows, damage: self.blocks.damage.clone() }
+    }
+}
+
+impl Repairs {
+    /// Returns true if rows of a local id may be unreadable.
+    pub(super) fn affects(&self, local_id: u32) -> bool {
+        self.open.iter().any(|repair| repair.blocks.may_hold(local_id))
+    }
+
+    /// Returns true if a repair waits for the seal with this number.
+    pub(super) fn awaits_seal(&self, number: u64) -> bool {
+        self.open.iter().any(|repair| repair.seal == Some(number))
+    }
+
+    /// Returns true if a repair waits for a flush.
+    pub(super) fn is_waiting(&self) -> bool {
+        self.open.iter().any(|repair| repair.seal.is_some())
+    }
+
+    fn is_extensive(&self) -> bool {
+        self.open.iter().map(|repair| repair.blocks.bytes()).sum::<u64>() > self.bytes_max
+    }
+}
+
+impl Engine {
+    /// Begins and ends repairs according to the errors that the tables have had.
+    pub(super) fn find_corruption(&mut self) {
+        let Some(tree) = &mut self.tree else { return };
+        let (found, corrupt): (Vec<StorageDamage>, Vec<CorruptBlocks>) = tree.find_corruption();
+        let repairs: &mut Repairs = &mut self.repairs;
+        let mut before: Vec<Repair> = std::mem::take(&mut repairs.open);
+        repairs.is_report_due |= !found.is_empty() || before.len() != corrupt.len();
+        if !found.is_empty() {
+            repairs.check_count = 0;
+        }
+        repairs.found.extend(found);
+        for blocks in corrupt {
+            let known: Option<Repair> =
+                before.extract_if(.., |it| it.blocks.is_same(&blocks)).next();
+            repairs.open.push(known.unwrap_or_else(|| {
+                // The meta group has no rows.
+                let shards = self.state.shards.iter().filter(|(id, _)| **id != ShardId::META);
+                let shards = shards.map(|(_, shard)| shard.local_id.0);
+                let ids = shards.chain(self.staged.values().map(|staged| staged.local_id.0));
+                let first = |id: u32| blocks.bounds.start().clone().max(id.to_be_bytes().into());
+                let missing = ids.filter(|id| blocks.may_hold(*id)).map(|id| (id, first(id)));
+                Repair { missing: missing.collect(), blocks, rows: Rows::new(), seal: None }
+            }));
+        }
+    }
+
+    /// Notices the errors of prefetches and samples, and tries corrupt blocks again at growing intervals.
+    pub(super) fn check_corruption(&mut self) {
+        self.repairs.check_count += 1;
+        if let Some(tree) = &mut self.tree
+            && !self.repairs.open.is_empty()
+            && self.repairs.check_count.is_power_of_two()
+        {
+            tree.retry_corrupt_blocks();
+        }
+        self.find_corruption();
+        self.repairs.is_report_due |= !self.repairs.open.is_empty();
+    }
+
+    /// Returns true if an error comes from corrupt blocks, whose repair has then begun.
+    pub(super) fn is_repairable(&mut self, error: &TreeError) -> bool {
+        planted!(self.mutants, CorruptBlockEndsStore, return false);
+        let Some(StorageDamage { file, .. }) = error.damage() else { return false };
+        self.find_corruption();
+        self.repairs.open.iter().any(|repair| repair.blocks.damage.file == file)
+    }
+
+    /// The rows of a shard that a [repairable](Self::is_repairable) error stands for.
+    pub(super) fn corrupt_range(&self, shard: ShardId, damage: StorageDamage) -> CorruptRange {
+        let local_id: u32 = self.state.shards.get(&shard).map_or(0, |it| it.local_id.0);
+        let mut repairs =
+            self.repairs.open.iter().filter(|it| it.blocks.damage.file == damage.file);
+        let repair = repairs.rfind(|it| it.blocks.damage.offset <= damage.offset);
+        let whole = RowRange { shard, from: Bytes::new(), last: None };
+        let rows: RowRange = repair.map_or(whole, |repair| repair.range(shard, local_id).rows);
+        CorruptRange { rows, damage }
+    }
+
+    /// Returns true if some rows of a shard are known to be unreadable.
+    pub fn has_corrupt_blocks(&self, shard: ShardId) -> bool {
+        let state: Option<&Shard> =
+            self.state.shards.get(&shard).filter(|_| shard != ShardId::META);
+        state.is_some_and(|it| self.repairs.affects(it.local_id.0))
+    }
+
+    /// Returns the corruption that has stalled a shard as an error.
+    pub(crate) fn check_not_stalled(&self, shard: ShardId) -> Result<(), StorageDamage> {
+        let stalled = self.state.shards.get(&shard).filter(|_| self.interrupted.contains(&shard));
+        let cause = |it: &Shard| {
+            self.repairs.open.iter().find(|repair| repair.blocks.may_hold(it.local_id.0))
+        };
+        stalled.and_then(cause).map_or(Ok(()), |repair| Err(repair.blocks.damage.clone()))
+    }
+
+    /// Takes rows that another replica has sent, unless they are too old or too new.
+    pub(super) fn take_copy(&mut self, copy: &RangeCopy) {
+        let RangeCopy { range, applied, chunk } = copy;
+        let tree: Option<&Tree> = self.tree.as_ref().filter(|_| self.damage.is_none());
+        let Some((tree, shard)) = tree.zip(self.state.shards.get_mut(&range.shard)) else {
+            return;
+        };
+        let id: u32 = shard.local_id.0;
+        let Ok(ChunkContent::Rows { readable_from, rows }) =
+            chunk.open(&RangeCopy::id(range.shard, *applied), 0)
+        else {
+            return;
+        };
+        let is_too_new: bool = applied.index > shard.machine.applied().index;
+        if is_too_new
+            || self.repairs.is_extensive()
+            || !rows.iter().all(|row| is_row(row, shard.machine.newest()))
+        {
+            return;
+        }
+        let rows: Rows =
+            rows.into_iter().map(|row| (stored_key(shard.local_id, &row.key), row.value)).collect();
+        let next: Option<Vec<u8>> = rows.keys().next_back().filter(|_| !chunk.is_last).map(|key| {
+            // No version of the last key is as great, and no later key is smaller.
+            [&key[..key.len() - VERSION_BYTES], &[0xff; VERSION_BYTES + 1]].concat()
+        });
+        let to: Vec<u8> = next.clone().unwrap_or_else(|| (id + 1).to_be_bytes().into());
+        for repair in &mut self.repairs.open {
+            let is_asked: bool = repair.range(range.shard, id).rows == *range;
+            let Some(from) = repair.missing.get(&id).filter(|_| is_asked) else { continue };
+            let copy = Copy { from, to: &to, rows: &rows, applied: applied.index };
+            // An error has noted the older blocks that must be repaired first.
+            let Ok(Some(lost)) = tree.lost_rows(&repair.blocks, &copy) else { continue };
+            repair
+                .rows
+                .extend(lost.into_iter().map(|(key, it)| (key, Bytes::copy_from_slice(&it))));
+            shard.readable_from = shard.readable_from.max(readable_from);
+            match &next {
+                Some(next) => repair.missing.insert(id, next.clone()),
+                None => repair.missing.remove(&id),
+            };
+        }
+        self.find_corruption();
+        self.repairs.is_report_due = true;
+    }
+
+    /// Goes on with the repairs after a step, and returns a report if anything has changed.
+    pub(super) fn advance_repairs(&mut self) -> Option<StorageReply> {
+        if !std::mem::take(&mut self.repairs.is_report_due) && self.repairs.open.is_empty() {
+            return None;
+        }
+        // A compaction may have dropped a whole table.
+        self.find_corruption();
+        self.forget_deleted_ids();
+        self.replace_complete_blocks();
+        // The node must hear of a stall even if it is over, or it would not repeat the entries.
+        let (state, repairs) = (&self.state, &mut self.repairs);
+        let is_affected = |shard: &Shard| repairs.affects(shard.local_id.0);
+        let is_over = |id: &&ShardId| !state.shards.get(id).is_some_and(is_affected);
+        let over: Vec<ShardId> = repairs.stalled.iter().filter(is_over).copied().collect();
+        repairs.stalled.retain(|id| !over.contains(id) || !repairs.reported.stalled.contains(id));
+        repairs.is_report_due = over.iter().any(|id| repairs.stalled.contains(id));
+        let report: Corruption = self.corruption();
+        if report == self.repairs.reported && self.repairs.found.is_empty() {
+            return None;
+        }
+        self.repairs.reported = report.clone();
+        let found: Vec<StorageDamage> = std::mem::take(&mut self.repairs.found);
+        Some(StorageReply::Corruption(Box::new(Corruption { found, ..report })))
+    }
+
+    /// The rows of a deleted local id are not needed. The flush before the replacement makes the deletion durable.
+    fn forget_deleted_ids(&mut self) {
+        let is_in_use = |id: u32| {
+            self.state.shards.values().any(|shard| shard.local_id.0 == id)
+                || self.staged.values().any(|staged| staged.local_id.0 == id)
+        };
+        for repair in &mut self.repairs.open {
+            repair.missing.retain(|id, _| is_in_use(*id));
+            if repair.missing.is_empty() {
+                repair.seal.get_or_insert(self.seal_count + 1);
+            }
+        }
+    }
+
+    fn replace_complete_blocks(&mut self) {
+        let Some(tree) = &mut self.tree else { return };
+        let flush_count: u64 = self.seal_count - self.sealed.len() as u64;
+        let is_durable = |repair: &mut Repair| repair.seal.is_some_and(|seal| seal <= flush_count);
+        for Repair { blocks, rows, .. } in self.repairs.open.extract_if(.., is_durable) {
+            tree.replace_blocks(&blocks, &rows);
+            // A snapshot of an earlier state may need versions that the copy no longer had.
+            self.outgoing.retain(|open| !blocks.may_hold(open.local_id.0));
+        }
+    }
+
+    fn corruption(&self) -> Corruption {
+        let mut ranges: Vec<CorruptRange> = Vec::new();
+        for repair in &self.repairs.open {
+            let shards = self.state.shards.iter().map(|(shard, state)| (*shard, state.local_id.0));
+            let missing = shards.filter(|(_, id)| repair.missing.contains_key(id));
+            ranges.extend(missing.map(|(shard, id)| repair.range(shard, id)));
+        }
+        Corruption {
+            found: Vec::new(),
+            ranges,
+            stalled: self.repairs.stalled.iter().copied().collect(),
+            is_extensive: self.repairs.is_extensive(),
+            is_unrepaired: !self.repairs.open.is_empty(),
+        }
+    }
+}

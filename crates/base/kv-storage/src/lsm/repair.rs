@@ -1,0 +1,226 @@
+//! Rebuilding the rows of corrupt blocks from a copy of their key range.
+//!
+//! The copy is logical: another replica has the same versions of the same keys, but in other tables, and has dropped
+//! other garbage. So the blocks get what is needed to read the same as before:
+//!
+//! - Each version in the copy that can have been there: it passes the table's filter, and is newer than the versions
+//!   below the blocks. That a newer run has it too is no reason to leave it out, because a merge may be about to remove
+//!   that run.
+//! - A tombstone over each version below the blocks that the copy lacks. The other replica has dropped that version
+//!   along with the tombstone that hid it, which may have been in the blocks.
+//!
+//! The copy must be at least as new as the table, and at most as new as the tree. It lacks what its own watermarks have
+//! released, so the blocks must not be replaced before the tree's durable watermarks are as high.
+
+use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use kv_types::id::{LogIndex, Timestamp};
+use kv_types::machine::encode_value;
+use kv_types::storage::StorageDamage;
+
+use super::bloom;
+use super::error::TreeError;
+use super::key::{VERSION_BYTES, is_tombstone, local_id_of, prefix_of, seek_key, version_of};
+use super::retention::is_of_feed;
+use super::table::{Reader, Run, RunCursor, Table};
+use super::tree::Tree;
+
+/// A stored key and its value.
+type Row = (Vec<u8>, Bytes);
+
+/// Stored keys with their values.
+pub(crate) type Rows = BTreeMap<Vec<u8>, Bytes>;
+
+/// Neighboring corrupt blocks of a table.
+#[derive(Debug)]
+pub(crate) struct CorruptBlocks {
+    table: Arc<Table>,
+    blocks: RangeInclusive<usize>,
+    /// All of their keys lie within these.
+    pub(crate) bounds: RangeInclusive<Vec<u8>>,
+    pub(crate) damage: StorageDamage,
+}
+
+impl CorruptBlocks {
+    pub(crate) fn is_same(&self, other: &Self) -> bool {
+        Arc::ptr_eq(&self.table, &other.table) && self.blocks == other.blocks
+    }
+
+    pub(crate) fn bytes(&self) -> u64 {
+        self.table.bytes_of(&self.blocks)
+    }
+
+    /// Returns true if the blocks may have held rows of a local id.
+    pub(crate) fn may_hold(&self, local_id: u32) -> bool {
+        self.bounds.start()[..] < (local_id + 1).to_be_bytes()[..]
+            && self.bounds.end()[..] > local_id.to_be_bytes()[..]
+            && self.table.applied(local_id) > LogIndex(0)
+    }
+
+    /// The stored key of the oldest version of `prefix` above `version` that belongs into these blocks.
+    fn key_above(&self, prefix: &[u8], version: u64) -> Option<Vec<u8>> {
+        let mut key: Vec<u8> = Vec::new();
+        seek_key(prefix, Timestamp(version.checked_add(1)?), &mut key);
+        if key > *self.bounds.end() {
+            // The blocks end between two versions of this key, perhaps at a bound with only a part of a version.
+            let part: &[u8] = self.bounds.end().strip_prefix(prefix)?;
+            let mut inverted: [u8; VERSION_BYTES] = [0; VERSION_BYTES];
+            inverted[..part.len()].copy_from_slice(part);
+            let inverted: u64 =
+                u64::from_be_bytes(inverted).checked_sub(u64::from(part.len() < VERSION_BYTES))?;
+            seek_key(prefix, Timestamp(!inverted), &mut key);
+        }
+        self.bounds.contains(&key).then_some(key)
+    }
+}
+
+/// All readable versions of some keys of one local id, from another replica.
+pub(crate) struct Copy<'a> {
+    /// The rows begin here.
+    pub(crate) from: &'a [u8],
+    /// They end before this, or with the corrupt blocks.
+    pub(crate) to: &'a [u8],
+    pub(crate) rows: &'a Rows,
+    /// The last entry that the replica had applied.
+    pub(crate) applied: LogIndex,
+}
+
+impl Tree {
+    /// Examines the tables that have had errors. Returns the new errors, and all corrupt blocks.
+    pub(crate) fn find_corruption(&mut self) -> (Vec<StorageDamage>, Vec<CorruptBlocks>) {
+        let (mut found, mut all): (Vec<StorageDamage>, Vec<CorruptBlocks>) = Default::default();
+        let tables = self.view.version.tables().map(|(_, table)| table);
+        for table in tables.filter(|table| table.is_damaged()) {
+            found.extend(table.survey());
+            all.extend(table.corrupt_blocks().into_iter().map(|(blocks, damage)| CorruptBlocks {
+                table: Arc::clone(table),
+                bounds: table.bounds(&blocks),
+                blocks,
+                damage,
+            }));
+        }
+        if !found.is_empty() || (all.is_empty() && self.is_compaction_blocked) {
+            self.resume_compaction_if(all.is_empty());
+        }
+        (found, all)
+    }
+
+    /// Tries corrupt blocks again, because an I/O error may pass.
+    pub(crate) fn retry_corrupt_blocks(&mut self) {
+        let tables = self.view.version.tables().map(|(_, table)| table);
+        tables.filter(|table| table.is_damaged()).for_each(|table| table.retry_corrupt_blocks());
+        self.resume_compaction_if(false);
+    }
+
+    /// Lets the schedule look for tables to rewrite.
+    fn resume_compaction_if(&mut self, is_unblocked: bool) {
+        self.is_compaction_blocked &= !is_unblocked;
+        self.schedule.on_edit();
+    }
+
+    /// The rows that a copy contributes to corrupt blocks; none if the copy is too old for that.
+    ///
+    /// # Errors
+    /// [`TreeError`], if older runs cannot be read there either. *Nothing was changed.*
+    pub(crate) fn lost_rows(
+        &self,
+        corrupt: &CorruptBlocks,
+        copy: &Copy<'_>,
+    ) -> Result<Option<Rows>, TreeError> {
+        let mutants = self.disk.options.mutants;
+        let local_id: u32 = local_id_of(copy.from);
+        if copy.applied < corrupt.table.applied(local_id) && !planted!(mutants, RepairFromOlderCopy)
+        {
+            return Ok(None);
+        }
+        let older: Vec<Run> = self.runs_below(&corrupt.table);
+        let below: BTreeMap<Vec<u8>, Row> = rows_below(corrupt, &older, copy)?;
+        let mut lost = Rows::new();
+        for (key, value) in copy.rows {
+            let prefix: &[u8] = prefix_of(key);
+            let is_below: bool = below
+                .get(prefix)
+                .is_some_and(|(old, same)| old < key || (old == key && same == value));
+            if corrupt.bounds.contains(key)
+                && corrupt.table.may_contain(bloom::hash(prefix))
+                && !is_below
+            {
+                lost.insert(key.clone(), value.clone());
+            }
+        }
+        planted!(mutants, RepairWithoutTombstones, return Ok(Some(lost)));
+        for (prefix, (key, value)) in &below {
+            if is_tombstone(value) || is_of_feed(prefix) || copy.rows.contains_key(key) {
+                continue;
+            }
+            let Some(tombstone) = corrupt.key_above(prefix, version_of(key)) else { continue };
+            // A merge under way or a repair may have brought newer rows down there, which the copy has yet to get.
+            let mut holders = older.iter().flat_map(|run| run.iter());
+            if holders.any(|it| {
+                it.meta.overlaps(prefix, prefix) && self.applied_in(it, local_id) > copy.applied
+            }) {
+                return Ok(None);
+            }
+            lost.entry(tombstone).or_insert_with(|| encode_value(None));
+        }
+        Ok(Some(lost))
+    }
+
+    /// The runs that are older than a table.
+    fn runs_below(&self, table: &Arc<Table>) -> Vec<Run> {
+        let has_table = |run: &Run| run.iter().any(|it| Arc::ptr_eq(it, table));
+        self.view.version.runs().skip_while(|run| !has_table(run)).skip(1).cloned().collect()
+    }
+
+    /// The last entry of a local id whose rows a table may have, including its replacement blocks.
+    fn applied_in(&self, table: &Table, local_id: u32) -> LogIndex {
+        let flushed = self.watermarks.applied.get(&local_id).filter(|_| table.is_damaged());
+        flushed.copied().unwrap_or_else(|| table.applied(local_id))
+    }
+
+    /// Puts rows in place of corrupt blocks, and has their table rewritten. Views that are older see them too.
+    pub(crate) fn replace_blocks(&mut self, corrupt: &CorruptBlocks, rows: &Rows) {
+        corrupt.table.replace_blocks(corrupt.blocks.clone(), rows);
+        // The replacements are right only together, so no original may be left in the cache.
+        self.view.cache.blocks.clear();
+        self.resume_compaction_if(true);
+        planted!(self.disk.options.mutants, MergeSkipsRepairedRows, return);
+        // The blocks may get rows that they never had, on which the repairs of newer tables rely. A merge that has
+        // passed those keys would drop them.
+        self.schedule.rewind_merges();
+        if let Some(piece) = self.compaction.take() {
+            self.end_of_compaction();
+            piece.into_table_numbers().for_each(|number| self.disk.discard(number));
+        }
+    }
+}
+
+/// For each key of a copy's range that the blocks may have held, the row that a read would find without them. During a
+/// merge, that need not be the newest one in the older runs.
+fn rows_below(
+    corrupt: &CorruptBlocks,
+    older: &[Run],
+    copy: &Copy<'_>,
+) -> Result<BTreeMap<Vec<u8>, Row>, TreeError> {
+    let last: &[u8] = corrupt.bounds.end();
+    let own: Run = Arc::new(vec![Arc::clone(&corrupt.table)]);
+    let behind: Vec<u8> = [last, &[0]].concat();
+    let mut below: BTreeMap<Vec<u8>, Row> = BTreeMap::new();
+    for (run, from) in
+        [(&own, &behind[..])].into_iter().chain(older.iter().map(|it| (it, copy.from)))
+    {
+        let mut cursor = RunCursor::seek(Arc::clone(run), Reader::streaming(), from)?;
+        while !cursor.is_at_end() && cursor.key() < copy.to && prefix_of(cursor.key()) <= last {
+            let prefix: &[u8] = prefix_of(cursor.key());
+            if corrupt.table.may_contain(bloom::hash(prefix)) && !below.contains_key(prefix) {
+                let row: Row = (cursor.key().to_vec(), Bytes::copy_from_slice(cursor.value()));
+                below.insert(prefix.to_vec(), row);
+            }
+            cursor.advance()?;
+        }
+    }
+    Ok(below)
+}

@@ -1,0 +1,133 @@
+//! What is known to be corrupt in a table, and the blocks that stand in for corrupt ones.
+//!
+//! None of it is stored. A table with any corruption is rewritten as soon as all of it can be read.
+
+use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Mutex, MutexGuard};
+
+use bytes::Bytes;
+use kv_types::storage::StorageDamage;
+
+use super::super::block::BlockBuilder;
+use super::super::error::TreeError;
+use super::Table;
+
+/// That of a replacement block.
+const RESTART_INTERVAL: usize = 8;
+
+#[derive(Debug, Default)]
+pub(super) struct Damage {
+    /// Spares the reads of an intact table the lock.
+    is_any: AtomicBool,
+    state: Mutex<State>,
+}
+
+#[derive(Debug, Default)]
+struct State {
+    corrupt: BTreeMap<usize, StorageDamage>,
+    /// A block without entries has no bytes.
+    replaced: BTreeMap<usize, Bytes>,
+    /// The first error since the last [`Table::survey`].
+    unsurveyed: Option<StorageDamage>,
+}
+
+impl Table {
+    fn damage_state(&self) -> MutexGuard<'_, State> {
+        self.damage.state.lock().expect("no holder of the lock panics")
+    }
+
+    /// Returns true if any part of the file has ever been unreadable.
+    pub(in crate::lsm) fn is_damaged(&self) -> bool {
+        self.damage.is_any.load(Ordering::Acquire)
+    }
+
+    /// Returns true if a rewrite would succeed, and end the damage.
+    pub(in crate::lsm) fn is_due_for_rewrite(&self) -> bool {
+        self.is_damaged() && self.damage_state().corrupt.is_empty()
+    }
+
+    /// Notes an error in a data block, or with `None` in any part of the file.
+    pub(in crate::lsm) fn note_error(&self, block: Option<usize>, error: &TreeError) {
+        let Some(damage) = error.damage() else { return };
+        let mut state: MutexGuard<'_, State> = self.damage_state();
+        let is_known: bool =
+            block.is_some_and(|block| state.corrupt.insert(block, damage.clone()).is_some());
+        if !is_known {
+            state.unsurveyed.get_or_insert(damage);
+        }
+        self.damage.is_any.store(true, Ordering::Release);
+    }
+
+    pub(super) fn replacement(&self, block: usize) -> Option<Bytes> {
+        self.is_damaged().then(|| self.damage_state().replaced.get(&block).cloned())?
+    }
+
+    /// Reads all blocks if there was a new error, and returns that. Corruption often spans neighboring blocks.
+    pub(in crate::lsm) fn survey(&self) -> Option<StorageDamage> {
+        self.damage_state().unsurveyed.as_ref()?;
+        (0..self.index.block_count()).for_each(|number| _ = self.block(number));
+        self.damage_state().unsurveyed.take()
+    }
+
+    /// Forgets the errors of blocks that can be read again, up to the first that cannot.
+    pub(in crate::lsm) fn retry_corrupt_blocks(&self) {
+        let first = || self.damage_state().corrupt.keys().next().copied();
+        while let Some(number) = first().filter(|number| self.block(*number).is_ok()) {
+            self.damage_state().corrupt.remove(&number);
+        }
+    }
+
+    /// Each row of neighboring corrupt blocks, with the error of its first one.
+    pub(in crate::lsm) fn corrupt_blocks(&self) -> Vec<(RangeInclusive<usize>, StorageDamage)> {
+        let mut rows: Vec<(RangeInclusive<usize>, StorageDamage)> = Vec::new();
+        for (number, damage) in &self.damage_state().corrupt {
+            match rows.last_mut().filter(|(blocks, _)| blocks.end() + 1 == *number) {
+                Some((blocks, _)) => *blocks = *blocks.start()..=*number,
+                None => rows.push((*number..=*number, damage.clone())),
+            }
+        }
+        rows
+    }
+
+    /// The least and the greatest byte string that can be a key of these blocks.
+    pub(in crate::lsm) fn bounds(&self, blocks: &RangeInclusive<usize>) -> RangeInclusive<Vec<u8>> {
+        let first: Vec<u8> = match blocks.start().checked_sub(1) {
+            Some(before) => [self.index.separator(before), &[0]].concat(),
+            None => self.meta.smallest.to_vec(),
+        };
+        first..=self.index.separator(*blocks.end()).to_vec()
+    }
+
+    /// The size of these blocks in the file.
+    pub(in crate::lsm) fn bytes_of(&self, blocks: &RangeInclusive<usize>) -> u64 {
+        self.index.section(*blocks.end()).1 - self.index.section(*blocks.start()).0
+    }
+
+    /// Lets reads find these rows in place of the blocks. The rows lie within the [bounds](Self::bounds).
+    pub(in crate::lsm) fn replace_blocks(
+        &self,
+        blocks: RangeInclusive<usize>,
+        rows: &BTreeMap<Vec<u8>, Bytes>,
+    ) {
+        let mut rows = rows.iter().peekable();
+        let mut state: MutexGuard<'_, State> = self.damage_state();
+        for number in blocks {
+            let mut block = BlockBuilder::default();
+            while let Some((key, value)) =
+                rows.next_if(|(key, _)| key[..] <= *self.index.separator(number))
+            {
+                block.add(key, value, RESTART_INTERVAL);
+            }
+            let bytes: Bytes = if block.is_empty() {
+                Bytes::new()
+            } else {
+                Bytes::copy_from_slice(block.finish())
+            };
+            state.corrupt.remove(&number);
+            state.replaced.insert(number, bytes);
+        }
+        assert!(rows.next().is_none(), "all rows lie within the blocks");
+    }
+}

@@ -1,0 +1,146 @@
+//! Fetching the rows of corrupt blocks from other replicas.
+//!
+//! Corrupt rows cost no vote and no log entry, so the node stays a full member and rejects only the requests that need
+//! them. It asks the other replicas for each range in turn, leader or not, and its store decides whether an answer is
+//! of use. Since every replica answers for the keys that it can read, all of them may be corrupt in different places.
+//!
+//! A replica whose *applies* need such rows is stalled. It hands its leadership over, and
+//! [asks for a snapshot](crate::node::snapshots).
+//!
+//! **What this leaves out:** the rows of eventual keyspaces, more rows than fit into memory, and replicas that run
+//! release 0.5.0. For these, the node [gives up its whole store](super::latent).
+
+use alloc::boxed::Box;
+use alloc::collections::BTreeMap;
+use alloc::vec::Vec;
+use core::time::Duration;
+
+use kv_types::id::{NodeId, ShardId};
+use kv_types::storage::{StorageDamage, StorageRequest};
+use kv_types::time::Instant;
+use kv_types::wire::PeerMessage;
+use kv_types::wire::repair::{CorruptRange, Corruption, RangeCopy, RepairMessage, RowRange};
+
+use crate::node::shared::Core;
+use crate::node::{Event, Output};
+use crate::raft::Role;
+
+/// The ranges that are asked for at a time. An answer is as large as a chunk of a snapshot.
+const FETCHES_MAX: usize = 8;
+/// The time after which the next replica is asked.
+const FETCH_PATIENCE: Duration = Duration::from_millis(300);
+
+/// The fetches of a node.
+#[derive(Debug, Default)]
+pub(crate) struct RangeRepair {
+    fetches: BTreeMap<RowRange, Fetch>,
+}
+
+#[derive(Debug, Default)]
+struct Fetch {
+    asked_at: Option<Instant>,
+    asked_count: usize,
+    /// An answer from a replica that is ahead, which waits until this one has applied as much.
+    early: Option<Box<RangeCopy>>,
+}
+
+impl RangeRepair {
+    /// The store reports its corruption.
+    pub(crate) fn on_report(&mut self, core: &mut Core, mut report: Corruption) {
+        let was_unrepaired: bool = core.corruption.is_unrepaired || !report.found.is_empty();
+        for damage in core::mem::take(&mut report.found) {
+            core.corruption_count += 1;
+            let ranges = report.ranges.iter().filter(|range| range.damage.file == damage.file);
+            let ranges: Vec<RowRange> = ranges.map(|range| range.rows.clone()).collect();
+            core.outbox.push(Output::Event(Event::CorruptionFound { damage, ranges }));
+        }
+        if was_unrepaired && !report.is_unrepaired {
+            core.outbox.push(Output::Event(Event::CorruptionRepaired));
+        }
+        let before: Corruption = core::mem::replace(&mut core.corruption, report);
+        for shard in before.stalled.iter().chain(&core.corruption.stalled.clone()) {
+            follow_stall(core, *shard);
+        }
+        self.fetches.retain(|rows, _| core.corruption.ranges.iter().any(|it| it.rows == *rows));
+        self.ask(core);
+    }
+
+    /// Asks for the ranges whose last request is overdue.
+    pub(crate) fn ask(&mut self, core: &mut Core) {
+        let ranges = core.corruption.ranges.iter().map(|range| &range.rows);
+        let asked_at = |rows: &RowRange| self.fetches.get(rows).and_then(|fetch| fetch.asked_at);
+        let (waiting, mut due): (Vec<&RowRange>, Vec<&RowRange>) = ranges
+            .partition(|rows| asked_at(rows).is_some_and(|at| core.now < at + FETCH_PATIENCE));
+        // Ranges that no replica can supply must not keep the others waiting.
+        due.sort_by_key(|rows| asked_at(rows));
+        due.truncate(FETCHES_MAX.saturating_sub(waiting.len()));
+        for rows in due {
+            let sources: Vec<NodeId> = other_replicas(core, rows.shard)
+                .filter(|it| core.can_repair(*it) == Some(true))
+                .collect();
+            let fetch: &mut Fetch = self.fetches.entry(rows.clone()).or_default();
+            fetch.asked_at = Some(core.now);
+            fetch.asked_count += 1;
+            if let Some(at) = fetch.asked_count.checked_rem(sources.len()) {
+                let message = RepairMessage::Fetch(rows.clone());
+                core.outbox.send(sources[at], PeerMessage::Repair(message.into()));
+            }
+        }
+    }
+
+    /// Another replica has sent rows.
+    pub(crate) fn on_copy(&mut self, core: &mut Core, copy: RangeCopy) {
+        let shard: ShardId = copy.range.shard;
+        let Some(fetch) = self.fetches.get_mut(&copy.range) else { return };
+        // A replica that is always a little behind would never reach the newest answer.
+        if fetch.early.as_ref().is_none_or(|early| copy.applied.index < early.applied.index) {
+            fetch.early = Some(copy.into());
+        }
+        self.on_applied(core, shard);
+    }
+
+    /// Hands the answers to the store that it has caught up with.
+    pub(crate) fn on_applied(&mut self, core: &mut Core, shard: ShardId) {
+        for (_, fetch) in self.fetches.iter_mut().filter(|(rows, _)| rows.shard == shard) {
+            let Some(replica) = core.replicas.get(&shard) else { return };
+            if let Some(copy) = fetch.early.take_if(|it| it.applied.index <= replica.store_applied)
+            {
+                core.outbox.push(Output::Store(StorageRequest::RepairRange(copy)));
+            }
+        }
+    }
+}
+
+/// Corruption that only a rebuild of the whole store can repair.
+pub(crate) fn needs_rebuild(core: &Core) -> Option<StorageDamage> {
+    let is_beyond_repair = |range: &&CorruptRange| {
+        let mut sources = other_replicas(core, range.rows.shard);
+        core.corruption.is_extensive
+            || range.rows.shard == ShardId::LOCAL
+            || sources.any(|source| core.can_repair(source) == Some(false))
+    };
+    let range: &CorruptRange = core.corruption.ranges.iter().find(is_beyond_repair)?;
+    Some(range.damage.clone())
+}
+
+fn other_replicas(core: &Core, shard: ShardId) -> impl Iterator<Item = NodeId> {
+    let members =
+        core.replicas.get(&shard).into_iter().flat_map(|it| it.group.configuration().members());
+    members.filter(|member| *member != core.config.id)
+}
+
+/// Stops or resumes the applies of a shard, as the store has reported.
+fn follow_stall(core: &mut Core, shard: ShardId) {
+    let is_stalled: bool = core.corruption.stalled.contains(&shard);
+    let Some(replica) = core.replicas.get_mut(&shard) else { return };
+    if !is_stalled {
+        replica.group.resume_applying();
+    } else if !replica.group.is_stalled() {
+        replica.group.stall(replica.store_applied);
+        // That also answers the requests which wait for the entries.
+        if replica.group.role() == Role::Leader {
+            replica.group.abdicate(core.now);
+        }
+    }
+    core.touched.insert(shard);
+}
