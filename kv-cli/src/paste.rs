@@ -97,7 +97,7 @@ pub(crate) fn has_pending_input<H: Helper>(
 }
 
 /// Returns whether the editor's private buffer holds input, which only reading from the editor shows.
-pub(crate) fn has_read_ahead<H: Helper>(
+fn has_read_ahead<H: Helper>(
     editor: &mut Editor<H, FileHistory>,
     filter: &KeyFilter,
 ) -> io::Result<bool> {

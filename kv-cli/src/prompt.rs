@@ -105,9 +105,12 @@ impl<H: Helper + Clone> Prompt<H> {
     }
 
     /// Stops a paste that came along with a command which has [asked a question](paste::take_question).
-    pub(crate) fn stop_read_ahead(&mut self) -> Result<(), ReadlineError> {
-        if paste::has_read_ahead(&mut self.editor, &self.filter)? {
-            self.reject("a pasted line cannot answer a question")?;
+    pub(crate) fn stop_paste_after_question(&mut self) -> Result<(), ReadlineError> {
+        let stdin: Stdin = io::stdin();
+        let raw: TerminalMode<'_> = TerminalMode::change(stdin.as_fd(), paste::make_input_raw)?;
+        if paste::has_pending_input(&raw, &mut self.editor, &self.filter)? {
+            say("kv: a paste stops at a command that asks a question");
+            self.discard_input(&raw)?;
         }
         Ok(())
     }

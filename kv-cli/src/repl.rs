@@ -83,7 +83,7 @@ fn talk(session: &mut Session) -> ExitCode {
             if ran.is_failure() {
                 prompt.stop_paste()?;
             } else if matches!(ran, Ran::Asked) {
-                prompt.stop_read_ahead()?;
+                prompt.stop_paste_after_question()?;
             }
             Ok(ran)
         });

@@ -316,11 +316,21 @@ fn invalid_text_and_password_prompts_cut_no_paste_in_two() {
     terminal.press("user add ann\rpasted-password\rpasted-password\r");
     terminal.see("New password");
     terminal.press("typed-password\r\ntyped-password\r\n");
-    let shown = terminal.see("cannot answer a question");
+    let shown = terminal.see("asks a question");
     assert!(shown.contains("done") && !shown.contains("-password"), "{shown}");
     terminal.acknowledge();
     terminal.see("kv> ");
     terminal.leave();
+
+    // Here the terminal, not the editor, holds the lines after the answers.
+    let mut terminal = Terminal::of_kind("dumb", "", &cluster, &cluster.path(""));
+    terminal.see("kv> ");
+    terminal.press("user add bob\rpasted-password\rpasted-password\rput after question\r");
+    terminal.see("asks a question");
+    terminal.acknowledge();
+    terminal.see("kv> ");
+    terminal.leave();
+    cluster.check_values(&[("after", None)]);
 }
 
 #[test]
