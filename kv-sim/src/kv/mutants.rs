@@ -52,7 +52,7 @@ pub(super) const ALL: &[Mutant] = mutants! {
     Core::ProbeNotRepeated: "zoo/elections", 0, "convergence";
     Core::SnapshotTermUnguarded: "zoo/snapshots", 2, "panic";
     Core::DivergentSuffixKept: "zoo/snapshots", 137, "panic";
-    Core::RepairFromStalePeer: "storage/repair-under-crashes", 6, "same-entries";
+    Core::RepairFromStalePeer: "storage/repair-under-crashes", 20, "same-entries";
     Core::AnyoneCampaigns: "zoo/moves", 3, "members-lead";
     Core::JointSkipped: "zoo/moves", 0, "quorums-overlap";
     Core::JointLeftEarly: "zoo/moves", 1, "members-lead";
@@ -399,9 +399,9 @@ pub(super) const ALL: &[Mutant] = mutants! {
     Storage::TombstoneDroppedEarly: "storage/torn-writes", 0, "same-states";
     Storage::BloomFalseNegative: "storage/torn-writes", 0, "same-states";
     Storage::ChecksumIgnoredInCompaction: "storage/compacted-rot", 22, "durability";
-    Storage::ScrubSkipsLastLevel: "storage/cold-rot", 0, "convergence";
+    Storage::ScrubSkipsLastLevel: "storage/cold-rot", 27, "convergence";
     Storage::CorruptBlockEndsStore: "storage/corrupt-all", 0, "keeps-data";
-    Storage::RepairWithoutTombstones: "storage/corrupt-majority", 0, "durability";
+    Storage::RepairWithoutTombstones: "storage/corrupt-majority", 6, "durability";
     Storage::SnapshotWithoutSessions: "zoo/snapshots", 0, "same-states";
     Storage::VersionCollectedUnderAReader: "zoo/transactions", 3, "strict-serializability";
     Storage::SecondSyncTrusted: "storage/failed-sync", 0, "false-damage";
