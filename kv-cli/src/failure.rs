@@ -313,7 +313,7 @@ impl Failure {
                 } => return "'kv keyspace status NAME' shows the nodes that are down.",
                 CallError::Unavailable {
                     last: Some(Refusal::Other { code: Refusal::CORRUPT, .. }),
-                } => return "Other keys are not affected. 'kv doctor' says what to do.",
+                } => return "'kv doctor' says what to do.",
                 _ => {}
             }
         }

@@ -102,8 +102,10 @@ fn a_corrupt_block_without_another_copy_costs_only_its_keys() {
         assert_eq!(found.unwrap().value, Value::string(value(number)));
     }
     assert!((1..=8).contains(&lost.len()), "{lost:?}");
-    let refused = cluster.kv(&format!("get {} --timeout 2", lost[0])).exits(3);
-    refused.says("the keys of").says("Other keys are not affected");
+    for line in [format!("get {}", lost[0]), format!("put {} new", lost[0])] {
+        let refused = cluster.kv(&format!("{line} --timeout 3")).exits(3);
+        refused.says("has corrupt data").says("the keys of").says("kv doctor");
+    }
     cluster.kv("put another key").succeeds();
     doctor_says(&cluster, "cannot read some keys");
 }

@@ -107,6 +107,9 @@ impl Router {
             let error: CallError = match self.jobs.get(&id).and_then(|job| job.last_refusal.clone())
             {
                 Some(refusal @ Refusal::NoSpace { .. }) => CallError::Refused(refusal),
+                last @ Some(Refusal::Other { code: Refusal::CORRUPT, .. }) => {
+                    CallError::Unavailable { last }
+                }
                 Some(_) | None => CallError::Aborted(AbortReason::LockTimeout),
             };
             self.finish(id, Err(error));
