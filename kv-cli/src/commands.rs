@@ -187,6 +187,7 @@ fn cluster(
         ClusterCommand::SetReplicas { count, no_wait } => {
             members::set_replicas(session, count, no_wait, out)
         }
+        ClusterCommand::Compact { node } => crate::retention::compact(session, node, out),
         ClusterCommand::SetZone { id, zone, no_wait } => {
             crate::zones::set(session, id, &zone, no_wait, out)
         }

@@ -311,7 +311,8 @@ impl Failure {
                 CallError::Unavailable {
                     last: Some(Refusal::Other { code: Refusal::NO_REPLICA, .. }),
                 } => return "'kv keyspace status NAME' shows the nodes that are down.",
-                CallError::Unavailable {
+                CallError::Refused(Refusal::Other { code: Refusal::CORRUPT, .. })
+                | CallError::Unavailable {
                     last: Some(Refusal::Other { code: Refusal::CORRUPT, .. }),
                 } => return "'kv doctor' says what to do.",
                 _ => {}

@@ -25,7 +25,7 @@ pub(crate) fn run(
     out: &mut dyn Write,
 ) -> Result<ExitCode, Failure> {
     let (name, done, is_followed) = match command {
-        KeyspaceCommand::List => return list(&client.keyspaces()?, style, out),
+        KeyspaceCommand::List => return list(client, style, out),
         KeyspaceCommand::Status { name } => {
             return print_status(&client.keyspace_status(name)?, style, out);
         }
@@ -101,10 +101,13 @@ pub(crate) fn run(
     style.print(done, &json!({ "keyspace": name, done: true, "all_shards": is_followed }), out)
 }
 
-fn list(view: &Keyspaces, style: Style, out: &mut dyn Write) -> Result<ExitCode, Failure> {
+fn list(client: &Client, style: Style, out: &mut dyn Write) -> Result<ExitCode, Failure> {
+    let view: Keyspaces = client.keyspaces()?;
+    let default_ms: Option<u64> = crate::retention::default_period_ms(client);
+    let default_retention: String = default_ms.map_or_else(|| "-".into(), shown_ms);
     let head = [
         ["NAME", "SIZE", "LIMIT", "RETENTION", "DEFAULT TTL", "KIND"],
-        ["default", "-", "-", "-", "-", "strict"],
+        ["default", "-", "-", &default_retention, "-", "strict"],
     ];
     let mut table: Vec<Vec<String>> = head.map(|row| row.map(String::from).into()).into();
     let mut objects: Vec<Json> = Vec::new();
@@ -145,6 +148,12 @@ fn list(view: &Keyspaces, style: Style, out: &mut dyn Write) -> Result<ExitCode,
     }
     match style.format {
         Format::Text => output::print_table(&table, out).map(|()| ExitCode::Done),
-        Format::Json => style.print("", &json!({ "keyspaces": objects }), out),
+        Format::Json => {
+            let mut answer: Json = json!({ "keyspaces": objects });
+            if let Some(ms) = default_ms {
+                answer["default_retention_ms"] = ms.into();
+            }
+            style.print("", &answer, out)
+        }
     }
 }

@@ -39,6 +39,7 @@ mod progress;
 mod prompt;
 mod redis;
 mod repl;
+mod retention;
 mod scan;
 mod script;
 mod session;

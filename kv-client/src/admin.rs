@@ -42,6 +42,15 @@ impl Client {
         self.call(Call::Levels).await.map(answer::levels)
     }
 
+    /// Makes the node at `address` reclaim the space of its garbage. Returns at once; the node's [report](Self::report)
+    /// says whether it is still compacting.
+    ///
+    /// # Errors
+    /// Fails if the node is unreachable. It is always safe to retry.
+    pub async fn compact(&self, address: &str) -> Result<(), ClientError> {
+        self.call(Call::Compact { address: Address(address.to_owned()) }).await.map(drop)
+    }
+
     /// Adds the waiting node at `address` to the cluster at `seeds`. Returns its ID once it is durably a member.
     ///
     /// # Errors

@@ -183,6 +183,7 @@ impl Client {
         fn admin(self: &Self, request: AdminRequest) -> Result<AdminReply, ClientError>;
         fn overview(self: &Self) -> Result<Overview, ClientError>;
         fn report(self: &Self, address: &str) -> Result<(Status, Box<Report>), ClientError>;
+        fn compact(self: &Self, address: &str) -> Result<(), ClientError>;
         fn levels(self: &Self) -> Result<Levels, ClientError>;
         fn join(self: &Self, address: &str, seeds: Vec<String>) -> Result<NodeId, ClientError>;
         fn access(self: &Self) -> Result<AccessView, ClientError>;

@@ -421,6 +421,7 @@ fn confine(call: &mut Call, keyspace: KeyspaceId) {
         | Call::AddMember { .. }
         | Call::Levels
         | Call::Join { .. }
+        | Call::Compact { .. }
         | Call::Eventual(..)
         | Call::LocalCatalog
         | Call::Holdings(..)

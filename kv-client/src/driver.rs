@@ -248,6 +248,7 @@ impl Driver {
                     Call::Map
                         | Call::Status { .. }
                         | Call::Report { .. }
+                        | Call::Compact { .. }
                         | Call::Admin(_)
                         | Call::Levels
                 );

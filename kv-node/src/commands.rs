@@ -6,7 +6,7 @@ use crate::config::Layers;
 use crate::config::args::{self, Command};
 use crate::error::NodeError;
 use crate::runtime::{open_files, run, scheduling};
-use crate::{dev, doctor, health, observe, salvage, security};
+use crate::{dev, doctor, health, observe, recover, salvage, security};
 
 /// Carries out the command of this process.
 pub(crate) fn carry_out() -> Result<ExitCode, NodeError> {
@@ -30,6 +30,7 @@ pub(crate) fn carry_out() -> Result<ExitCode, NodeError> {
         Command::ManPages { directory } => args::write_pages(directory)?,
         Command::Health(args) => return health::run(&args),
         Command::Dev(args) => dev::run(&args)?,
+        Command::Recover(args) => return recover::run(&args),
         Command::Salvage(args) => return salvage::run(&args),
         Command::Doctor(args) => return doctor::run(&args),
     }

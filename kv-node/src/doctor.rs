@@ -2,9 +2,6 @@
 //!
 //! Nothing is changed and nothing is repaired. The command verifies every checksum first and then
 //! measures the disk, so that a failing disk is read before it is written.
-//!
-//! Nothing is changed and nothing is repaired. It verifies every checksum first and then measures
-//! the disk, so that a disk that is about to fail is read before it is written.
 
 use std::io::{self, Write};
 use std::path::Path;

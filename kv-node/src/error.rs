@@ -9,6 +9,7 @@ use kv_storage::OpenError;
 use kv_storage::doctor::DoctorError;
 use kv_storage::identity::IdentityError;
 use kv_storage::log::RecoveryError;
+use kv_storage::recovery::RecoverError;
 use kv_types::id::NodeId;
 use kv_types::storage::StorageDamage;
 use kv_types::wire::Refusal;
@@ -102,8 +103,8 @@ pub(crate) enum NodeError {
     /// The node was removed from its cluster. *Nothing was changed.*
     #[error(
         "{node} was removed from the cluster and cannot rejoin under this id. The other members have its \
-         data, so delete its data directory. To reuse the machine, start the node with an empty directory \
-         and --join MEMBER"
+         data, so delete its data directory; after 'kv-node recover', it may have writes that they lack. To \
+         reuse the machine, start the node with an empty directory and --join MEMBER"
     )]
     Removed {
         /// The id that the node had.
@@ -134,6 +135,23 @@ pub(crate) enum NodeError {
          restore a backup"
     )]
     Unsalvageable(StorageDamage),
+    /// A data directory cannot go on alone. The cause says what was changed.
+    #[error("cannot recover the cluster from {}", path.display())]
+    Recover {
+        /// The directory.
+        path: PathBuf,
+        /// The reason.
+        #[source]
+        source: RecoverError,
+    },
+    /// Members that a recovery would remove may be alive. *Nothing was changed.*
+    #[error(
+        "something still listens for {members}; nothing was changed. Stop all other nodes first"
+    )]
+    StillRunning {
+        /// The members with their addresses.
+        members: String,
+    },
     /// Another copy of the data directory has gone further. *No data was changed.*
     #[error(
         "this data directory is a stale copy: {by} has heard from a more recent directory of {node}. This \
@@ -201,8 +219,12 @@ impl NodeError {
             | Self::WrongSeeds { .. }
             | Self::Removed { .. }
             | Self::Stale { .. }
+            | Self::StillRunning { .. }
             | Self::NotMember { .. } => ExitCode::Config,
-            Self::Unusable(_) | Self::Unsalvageable(_) => ExitCode::Damaged,
+            Self::Recover { source: RecoverError::Open(_) | RecoverError::Write(_), .. } => {
+                ExitCode::Io
+            }
+            Self::Unusable(_) | Self::Unsalvageable(_) | Self::Recover { .. } => ExitCode::Damaged,
             Self::Open { source, .. } if is_foreign(source) => ExitCode::Config,
             Self::Open { .. }
             | Self::Listen { .. }

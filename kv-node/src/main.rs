@@ -29,6 +29,7 @@ mod frontends;
 mod health;
 mod net;
 mod observe;
+mod recover;
 mod runtime;
 mod salvage;
 mod secrets;

@@ -10,7 +10,7 @@ use std::ffi::OsStr;
 use std::fs;
 use std::io::{self, Write as _};
 use std::net::{SocketAddr, TcpListener};
-use std::os::unix::fs::PermissionsExt as _;
+use std::os::unix::fs::{FileExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -24,6 +24,7 @@ use kv_types::id::{Address, KeyspaceId, ShardId, Timestamp};
 use kv_types::keyspace::{Catalog, DEFAULT_NAME};
 use kv_types::op::Key;
 use kv_types::ring;
+use kv_types::storage::StorageDamage;
 use kv_types::wire::{
     ClientReply, ClientRequest, Frame, HelloReply, LocalIdentity, Refusal, ReplyFrame,
 };
@@ -38,6 +39,9 @@ use crate::runtime::stop;
 
 /// The most lost keys that are listed by name.
 const LISTED_KEYS_MAX: usize = 1_000;
+/// The bytes that are copied at a time, and the unit in which a bad sector makes them unreadable.
+const COPY_BYTES: usize = 1 << 20;
+const PAGE_BYTES: usize = 4_096;
 
 /// Serves until a signal comes. The exit code then says whether anything is known to be lost.
 ///
@@ -69,7 +73,8 @@ pub(crate) fn run(args: &SalvageArgs) -> Result<std::process::ExitCode, NodeErro
         .tempdir_in(place)
         .map_err(unwritable)?;
     let mut copies: Vec<Arc<dyn Vfs>> = Vec::new();
-    for store in copy_stores(&whole, &identity, copy.path()).map_err(unwritable)? {
+    let mut unreadable: Vec<StorageDamage> = Vec::new();
+    for store in copy_stores(&whole, &identity, copy.path(), &mut unreadable).map_err(unwritable)? {
         copies.push(Arc::new(OsVfs::new(store).map_err(unwritable)?));
     }
     let newest: &dyn Vfs = &**copies.last().expect("the identity was copied");
@@ -77,6 +82,9 @@ pub(crate) fn run(args: &SalvageArgs) -> Result<std::process::ExitCode, NodeErro
     let now = Timestamp::at_millis(unix_time().as_millis() as u64);
     let mut salvage =
         Salvage::new(copies, identity.incarnation, map, now).map_err(NodeError::Unsalvageable)?;
+    // Zeros at the end of the log look like a write that never happened.
+    unreadable.retain(|damage| damage.file.contains("wal-"));
+    salvage.losses.extend(unreadable.iter().map(|damage| Loss::Log(damage.to_string())));
     salvage.missing.retain(|shard| *shard != ShardId::META);
     let is_complete: bool = salvage.missing.is_empty() && salvage.losses.is_empty();
     let code = if is_complete { std::process::ExitCode::SUCCESS } else { ExitCode::Damaged.into() };
@@ -111,7 +119,12 @@ pub(crate) fn run(args: &SalvageArgs) -> Result<std::process::ExitCode, NodeErro
 }
 
 /// Copies each store of a data directory to a directory of its own below `to`, and returns those, the oldest first.
-fn copy_stores(from: &Path, identity: &Identity, to: &Path) -> io::Result<Vec<PathBuf>> {
+fn copy_stores(
+    from: &Path,
+    identity: &Identity,
+    to: &Path,
+    unreadable: &mut Vec<StorageDamage>,
+) -> io::Result<Vec<PathBuf>> {
     // The other files still belong to the corrupt store while that is being set aside.
     let is_half_aside: bool = identity.repair.as_ref().is_some_and(|repair| !repair.is_set_aside);
     let current_life = identity.life - u64::from(is_half_aside);
@@ -136,13 +149,39 @@ fn copy_stores(from: &Path, identity: &Identity, to: &Path) -> io::Result<Vec<Pa
             let target: PathBuf = store.join(folder).join(original);
             if aside.is_some() || !target.exists() {
                 fs::create_dir_all(store.join(folder))?;
-                fs::copy(&path, &target)?;
-                // The original may have been made read-only.
-                fs::set_permissions(&target, fs::Permissions::from_mode(0o600))?;
+                let source = fs::File::open(&path)?;
+                let size: u64 = source.metadata()?.len();
+                let read = |buffer: &mut [u8], offset: u64| source.read_exact_at(buffer, offset);
+                if let Some(offset) = copy_readable(read, size, &mut fs::File::create(&target)?)? {
+                    let what: String = "it cannot be read".into();
+                    unreadable.push(StorageDamage { file: name.into(), offset, what });
+                }
             }
         }
     }
     Ok(stores.into_values().collect())
+}
+
+/// Copies `size` bytes, with zeros for the pages that cannot be read. Returns the offset of the first such page.
+fn copy_readable(
+    read: impl Fn(&mut [u8], u64) -> io::Result<()>,
+    size: u64,
+    target: &mut impl io::Write,
+) -> io::Result<Option<u64>> {
+    let (mut buffer, mut first_error): (Vec<u8>, Option<u64>) = (vec![0; COPY_BYTES], None);
+    for start in (0..size).step_by(COPY_BYTES) {
+        let chunk: &mut [u8] = &mut buffer[..(size - start).min(COPY_BYTES as u64) as usize];
+        if read(chunk, start).is_err() {
+            for (page, offset) in chunk.chunks_mut(PAGE_BYTES).zip((start..).step_by(PAGE_BYTES)) {
+                if read(page, offset).is_err() {
+                    page.fill(0);
+                    first_error.get_or_insert(offset);
+                }
+            }
+        }
+        target.write_all(chunk)?;
+    }
+    Ok(first_error)
 }
 
 /// One line of the account.
@@ -153,22 +192,15 @@ fn describe(loss: &Loss, catalog: &Catalog) -> String {
         None => format!("number {}", key.keyspace.0),
     };
     let name = |key: &Key| format!("'{}' in keyspace {}", key.bytes.escape_ascii(), keyspace(key));
-    let bound = |key: &Option<Key>, end: &str| match key {
-        Some(key) if key.keyspace.is_of_clients() => name(key),
-        Some(_) => "its internal rows".into(),
-        None => end.into(),
-    };
     match loss {
         Loss::Store(damage) => format!("- LOST: a whole store, because {damage}."),
         Loss::Log(error) => format!("- LOST: the last writes of any shard, because {error}."),
         Loss::Writes(shard, damage) => {
             format!("- LOST: the last writes of {shard}, because {damage}.")
         }
-        Loss::Rows(shard, first, last) => format!(
-            "- LOST: a corrupt block with some keys of {shard}, from {} to {}.",
-            bound(first, "its start"),
-            bound(last, "its end")
-        ),
+        Loss::Rows(rows) => {
+            format!("- LOST: a corrupt block with some of {}.", rows.describe(catalog))
+        }
         Loss::Key(key) => format!("- LOST: key {}.", name(key)),
     }
 }
@@ -248,5 +280,25 @@ async fn serve(
             let reply = ReplyFrame { correlation: request.correlation, body };
             connection.send(&Frame::Reply(reply)).await?;
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_bad_sector_costs_only_its_page() {
+        let bad = (COPY_BYTES + 2 * PAGE_BYTES) as u64;
+        let read = |buffer: &mut [u8], offset: u64| {
+            buffer.fill(7);
+            let is_hit = (offset..offset + buffer.len() as u64).contains(&(bad + 600));
+            if is_hit { Err(io::Error::other("bad sector")) } else { Ok(()) }
+        };
+        let mut copy = Vec::new();
+        assert_eq!(copy_readable(read, 3_000_001, &mut copy).unwrap(), Some(bad));
+        let mut expected = vec![7; 3_000_001];
+        expected[bad as usize..][..PAGE_BYTES].fill(0);
+        assert!(copy == expected);
     }
 }

@@ -104,6 +104,16 @@ pub(crate) enum ClusterCommand {
         #[arg(long)]
         no_wait: bool,
     },
+    /// Reclaim the disk space of overwritten and deleted values now.
+    ///
+    /// The nodes take turns, and keep serving. Values stay for their keyspace's retention period; 'kv space' shows
+    /// how much that keeps.
+    #[command(after_help = "Example: kv cluster compact")]
+    Compact {
+        /// Compact only this node.
+        #[arg(long, value_name = "ID", value_parser = node)]
+        node: Option<NodeId>,
+    },
     /// Put a node into a zone, such as an availability zone or a rack.
     ///
     /// Once every node has a zone, the replicas of each shard are spread over the zones.

@@ -35,7 +35,8 @@ pub(crate) enum KeyspaceCommand {
     List,
     /// Change a keyspace's settings.
     ///
-    /// Pass 'none' to clear a setting. Existing keys keep their TTLs.
+    /// Pass 'none' to clear a setting. Existing keys keep their TTLs. The keyspace 'default' takes only
+    /// --retention.
     #[command(after_help = "Example: kv keyspace alter sessions --default-ttl 1h")]
     Alter(KeyspaceArgs),
     /// Drop a keyspace and all its keys.

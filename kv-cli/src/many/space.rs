@@ -12,6 +12,7 @@ use crate::args::{ScanArgs, SpaceArgs};
 use crate::exit::ExitCode;
 use crate::failure::Failure;
 use crate::format::Format;
+use crate::retention::retained_bytes;
 use crate::session::Session;
 use crate::{notation, output};
 
@@ -66,8 +67,14 @@ pub(crate) fn space(
     indexes.retain(|Index { definition: it, .. }| {
         it.prefix.starts_with(scan.prefix()) || scan.prefix().starts_with(&it.prefix)
     });
+    // Old versions are counted by keyspace, not by prefix.
+    let is_whole: bool =
+        !session.client.is_eventual() && scan.at.is_none() && scan.prefix().is_empty();
+    let retained: Option<u64> = is_whole.then(|| retained_bytes(&session.client)).flatten();
+    let retained: Option<u64> = retained.filter(|bytes| *bytes > 0);
     if session.style.format == Format::Text {
-        return print_table(groups, (key_count, bytes), &indexes, out).map(|()| ExitCode::Done);
+        return print_table(groups, (key_count, bytes), (&indexes, retained), out)
+            .map(|()| ExitCode::Done);
     }
     let object = |group: &Group| {
         let prefix = output::bytes(&group.prefix);
@@ -75,6 +82,9 @@ pub(crate) fn space(
     };
     let groups: Vec<Json> = groups.iter().map(object).collect();
     let mut answer: Json = json!({ "keys": key_count, "bytes": bytes, "groups": groups });
+    if let Some(bytes) = retained {
+        answer["old_version_bytes"] = bytes.into();
+    }
     if !indexes.is_empty() {
         let object = |it: &Index| {
             json!({
@@ -91,7 +101,7 @@ pub(crate) fn space(
 fn print_table(
     mut groups: Vec<Group>,
     (key_count, bytes): (u64, u64),
-    indexes: &[Index],
+    (indexes, retained): (&[Index], Option<u64>),
     out: &mut dyn Write,
 ) -> Result<(), Failure> {
     let mut others = Group { prefix: "(others)".into(), key_count, bytes };
@@ -118,6 +128,9 @@ fn print_table(
             build.row_count.to_string(),
             ByteSize(build.bytes).to_string(),
         ]);
+    }
+    if let Some(bytes) = retained {
+        table.push(vec!["(old versions)".into(), "-".into(), ByteSize(bytes).to_string()]);
     }
     output::print_table(&table, out)
 }

@@ -116,6 +116,7 @@ impl Guard {
             Call::ChangeKeyspace(_)
             | Call::Admin(_)
             | Call::AddMember { .. }
+            | Call::Compact { .. }
             | Call::Join { .. } => {
                 return Err(unsupported("changes to keyspaces, indexes, feeds, users or nodes"));
             }

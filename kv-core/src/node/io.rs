@@ -195,11 +195,13 @@ pub enum Event {
     CorruptionFound {
         /// The first error.
         damage: StorageDamage,
-        /// The rows that must come from other replicas.
-        ranges: alloc::vec::Vec<kv_types::wire::repair::RowRange>,
+        /// The rows that must come from other replicas, in words.
+        ranges: alloc::vec::Vec<String>,
     },
     /// All rows can be read again.
     CorruptionRepaired,
+    /// The store has given up corrupt rows that had no other copy. The text names the file and the range.
+    KeysLost(String),
     /// Other nodes have repaired all damage.
     Repaired,
     /// The replicas of a shard have different states. If a majority agrees, this replica is not

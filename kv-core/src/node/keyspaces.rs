@@ -16,7 +16,7 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::time::Duration;
 
-use kv_types::id::{NodeId, RequestHandle, RequestId, ShardId};
+use kv_types::id::{KeyspaceId, NodeId, RequestHandle, RequestId, ShardId};
 use kv_types::keyspace::{Catalog, Keyspace, KeyspaceChange, Keyspaces, Setting, Usage};
 use kv_types::machine::Command;
 use kv_types::time::Instant;
@@ -122,7 +122,7 @@ impl Catalogs {
 
     /// Tells of the keyspaces that a newer catalog drops or brings back.
     fn note_drops(&mut self, core: &mut Core, newer: &Catalog) {
-        for old in &self.newest.keyspaces {
+        for old in self.newest.keyspaces.iter().filter(|it| it.id != KeyspaceId::DEFAULT) {
             let name: String = old.retired().map_or(old.name.as_str(), |it| it.0).into();
             core.outbox.push(Output::Event(match newer.get(old.id) {
                 Some(new) if new.name == old.name => continue,

@@ -89,6 +89,10 @@ pub(crate) enum Command {
     /// Check a stopped node's data for corruption and benchmark its disk. Does not modify the data.
     #[command(after_help = "Example: kv-node doctor --data-dir data")]
     Doctor(DoctorArgs),
+    /// Make a stopped node the only member of its cluster, after the permanent loss of the others. Writes that only
+    /// they had are lost.
+    #[command(after_help = "Example: kv-node recover --data-dir data --yes")]
+    Recover(RecoverArgs),
     /// Serve a stopped node's data read-only for 'kv backup', after a permanent loss of quorum. Reports what
     /// may be missing.
     #[command(after_help = "Example: kv-node salvage --data-dir data")]
@@ -365,6 +369,17 @@ pub(crate) struct DoctorArgs {
     /// Skip the disk benchmark, which writes a temporary 64 MiB file.
     #[arg(long)]
     pub(crate) skip_probe: bool,
+}
+
+/// A data directory that goes on alone.
+#[derive(Debug, ClapArgs)]
+pub(crate) struct RecoverArgs {
+    /// Data directory of a stopped node.
+    #[arg(long, value_name = "DIR")]
+    pub(crate) data_dir: PathBuf,
+    /// Carry the recovery out. Without this, only show what it would do.
+    #[arg(long)]
+    pub(crate) yes: bool,
 }
 
 /// A data directory to save.

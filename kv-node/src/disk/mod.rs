@@ -182,6 +182,10 @@ impl Disk {
             | StorageRequest::DropStaged { .. }
             | StorageRequest::CopyRange { .. }
             | StorageRequest::RepairRange(_)
+            | StorageRequest::AbandonRange(_)
+            | StorageRequest::Measure { .. }
+            | StorageRequest::EvictIfLarger(_)
+            | StorageRequest::Compact
             | StorageRequest::RemoveShard { .. } => {
                 self.gathered.push(EngineWork::Request(request));
             }

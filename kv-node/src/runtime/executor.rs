@@ -641,11 +641,14 @@ impl Executor {
                 )
             }
             Event::CorruptionFound { damage, ranges } => tracing::error!(
-                "{me}: {damage}; fetching {} from the other replicas{}. Check the drive",
+                "{me}: {damage}; cannot read {}{}, and looks for another copy. Check the drive",
                 ranges[0],
                 if ranges.len() > 1 { ", and more" } else { "" }
             ),
             Event::CorruptionRepaired => tracing::warn!("{me} has repaired its corrupt data"),
+            Event::KeysLost(range) => tracing::error!(
+                "{me} has lost keys that had no other copy: {range}. 'kv doctor' says what to do"
+            ),
             Event::Repaired => tracing::warn!(
                 "{me} has rebuilt its data from the other nodes; the corrupt copy is removed"
             ),

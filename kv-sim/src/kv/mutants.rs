@@ -354,7 +354,7 @@ pub(super) const ALL: &[Mutant] = mutants! {
     Core::SnapshotUnpinned: "zoo/snapshots", 5, "limits";
     Core::AddressNotStored: "upgrade/addresses", 0, "convergence";
     Core::UnfinishedIndexPolled: "regression/unfinished-index", 0, "rest";
-    Core::OldAddressDialled: "regression/old-address", 11, "convergence";
+    Core::OldAddressDialled: "regression/old-address", 14, "convergence";
     Core::StrangerNotAsked: "regression/stranded-member", 4, "convergence";
     Core::ExpiryShownMidway: "regression/expiring-row", 1, "typed-values";
     Core::LeaderIgnoresReadExpiry: "regression/swept-under-a-lock", 1, "typed-values";
@@ -402,6 +402,13 @@ pub(super) const ALL: &[Mutant] = mutants! {
     Storage::ScrubSkipsLastLevel: "storage/cold-rot", 27, "convergence";
     Storage::CorruptBlockEndsStore: "storage/corrupt-all", 0, "keeps-data";
     Storage::RepairWithoutTombstones: "storage/corrupt-majority", 6, "durability";
+    Storage::LossUncoversOldVersions: "storage/corrupt-single", 0, "linearizability";
+    Storage::LossTrustsCache: "storage/corrupt-eventual", 1, "convergence";
+    Storage::LostKeyReadsAsAbsent: "storage/corrupt-single", 0, "linearizability";
+    Core::LostKeyCountsAsAbsent: "storage/corrupt-single", 0, "linearizability";
+    Core::IndexKeepsLostCells: "storage/corrupt-eventual", 0, "convergence";
+    Storage::CompactionNeedsSecondCopy: "storage/filling", 0, "space-returns";
+    Storage::FullReplicaKeepsOldRows: "storage/filling", 0, "convergence";
     Storage::SnapshotWithoutSessions: "zoo/snapshots", 0, "same-states";
     Storage::VersionCollectedUnderAReader: "zoo/transactions", 3, "strict-serializability";
     Storage::SecondSyncTrusted: "storage/failed-sync", 0, "false-damage";

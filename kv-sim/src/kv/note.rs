@@ -37,8 +37,9 @@ pub struct Applied {
     pub entries: Vec<(LogId, u64)>,
     /// Applied entries that change the members, with the new configuration.
     pub configurations: Vec<(LogId, Configuration)>,
-    /// The hash of the state after the last one.
-    pub state_hash: u64,
+    /// The hash of the state after the last one. None if the shard's only replica has lost rows, which its log does not
+    /// tell.
+    pub state_hash: Option<u64>,
 }
 
 /// Results of an operator.

@@ -50,7 +50,7 @@ use crate::kv::cluster::{relay, wall_clocks};
 use crate::kv::marks::{self, SafetyNets};
 use crate::kv::note::Note;
 use crate::kv::{picture, workloads};
-use crate::scenario::{AvailabilityCheck, DiskSpace, Expect, Scenario};
+use crate::scenario::{AvailabilityCheck, DiskSpace, Expect, Rotting, Scenario};
 
 /// Calls of a Vfs among which a crash chooses: a write of the log with a new segment and a release,
 /// and a step of the engine, make about as many.
@@ -166,7 +166,7 @@ impl KvSystem {
         Ok(Self {
             scenario: scenario.clone(),
             mutants,
-            disks: servers.map(|server| (server, SimDisk::new())).collect(),
+            disks: servers.map(|server| (server, disks::new(cluster.disk_bytes))).collect(),
             founders,
             map: None,
             changes: Changes::default(),
@@ -239,11 +239,9 @@ impl KvSystem {
                 let detail = format!("{server} reports corruption on a healthy disk: {damage}");
                 Err(Violation { check: "false-damage", detail })
             }
-            // Eventual keyspaces and release 0.5.0 know no other repair.
+            // Release 0.5.0 knows no other repair.
             Event::Damaged(damage)
-                if self.scenario.rots_only_tables
-                    && !self.scenario.is_eventual()
-                    && self.upgrader().is_none() =>
+                if self.scenario.rotting == Rotting::Tables && self.upgrader().is_none() =>
             {
                 let detail = format!("{server} gives up all its data for one table: {damage}");
                 Err(Violation { check: "keeps-data", detail })
@@ -591,12 +589,13 @@ impl System for KvSystem {
     }
 
     fn rot(&mut self, server: ProcessId, rng: &mut Rng) -> Option<String> {
-        disks::rot(&self.disks[&server], self.scenario.rots_only_tables, rng)
+        disks::rot(&self.disks[&server], self.scenario.rotting, rng)
     }
 
     fn set_full(&mut self, server: ProcessId, is_full: bool, rng: &mut Rng) {
         let disk = &self.disks[&server];
-        disk.set_capacity(is_full.then(|| disk.used_space() + rng.below(RESERVE_BYTES)));
+        let capacity: Option<u64> = is_full.then(|| disk.used_space() + rng.below(RESERVE_BYTES));
+        disk.set_capacity(capacity.or(self.scenario.cluster.disk_bytes));
         self.progress.set_full(server, is_full);
         self.timeline.full_disks.set(server, is_full, self.disks.len());
     }
@@ -665,7 +664,7 @@ impl System for KvSystem {
 
     fn converged(&self, world: &World<'_, Self>) -> Result<(), String> {
         if self.scenario.expect == Expect::Refusal {
-            if self.scenario.rots_only_tables {
+            if self.scenario.rotting == Rotting::Tables {
                 judge::repaired_if_possible(world)?;
             }
             return judge::refused(world);

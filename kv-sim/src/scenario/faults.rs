@@ -54,7 +54,7 @@ const ROLES: [(&str, Victim); 4] = [
 pub(crate) struct Declared {
     pub(crate) faults: Vec<FaultSpec>,
     pub(crate) is_operator_careless: bool,
-    pub(crate) rots_only_tables: bool,
+    pub(crate) rotting: Rotting,
     pub(crate) aim: Option<Aim>,
 }
 
@@ -104,13 +104,14 @@ pub(crate) fn read(
         rate: rate(reader, 0.05, 1.0),
         delay_max: milliseconds(reader, "delay_max_ms", 50.0),
     }));
-    let mut rots_only_tables: bool = false;
+    let mut rotting = Rotting::All;
     faults.extend(reader.table("bit-rot", |reader| {
         let (interval, downtime) =
             (interval(reader, 10.0), seconds(reader, "downtime_seconds", 1.0));
         let choices = [VICTIMS.as_slice(), &[("majority", Victims::Majority)]].concat();
         let victims: Victims = reader.choice("servers", Victims::Minority, &choices);
-        rots_only_tables = reader.choice("files", false, &[("all", false), ("sstables", true)]);
+        let files = [("all", Rotting::All), ("sstables", Rotting::Tables), ("wal", Rotting::Log)];
+        rotting = reader.choice("files", Rotting::All, &files);
         FaultSpec::BitRot { interval, downtime, victims }
     }));
     faults.extend(reader.table("disk-full", |reader| FaultSpec::DiskFull {
@@ -169,7 +170,7 @@ pub(crate) fn read(
         duration: seconds(reader, "duration_seconds", 4.0),
     }));
     check_nodes(reader, &faults, cluster.nodes);
-    Declared { faults, is_operator_careless, rots_only_tables, aim }
+    Declared { faults, is_operator_careless, rotting, aim }
 }
 
 fn exchange(reader: &mut Reader<'_>) -> FaultSpec {
@@ -305,4 +306,15 @@ fn milliseconds(reader: &mut Reader<'_>, key: &'static str, default: f64) -> u64
 /// A rate of nothing would declare a fault that cannot strike.
 fn rate(reader: &mut Reader<'_>, default: f64, max: f64) -> u32 {
     reader.rate("rate", default, 0.0001..=max)
+}
+
+/// The files that `bit-rot` hits.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Rotting {
+    /// Both of the following.
+    All,
+    /// SSTables.
+    Tables,
+    /// The segments of the WAL.
+    Log,
 }

@@ -32,6 +32,7 @@ use crate::engine::{
     ClockProfile, DiskProfile, Draw as _, FaultKind, FaultSpec, Latency, Membership,
     NetworkProfile, Probes, Rng, RunConfig, Transport, Victims,
 };
+pub use faults::Rotting;
 use reader::{Problems, Reader};
 
 pub use choice::Source;
@@ -103,7 +104,7 @@ pub struct Scenario {
     /// True if the operator who changes the members makes mistakes, and forces changes.
     pub is_operator_careless: bool,
     /// True if `bit-rot` spares the WAL.
-    pub rots_only_tables: bool,
+    pub rotting: Rotting,
     /// The same scenario with `cluster.fewer_nodes`, for half of the seeds.
     pub smaller: Option<Box<Self>>,
     /// The file, if it has choices that are still open.
@@ -227,6 +228,8 @@ pub struct Cluster {
     /// Within which time a server reads everything that it has stored, to find damage; none: it
     /// does not.
     pub scrub: Option<u64>,
+    /// The size of each disk; none if it has no end.
+    pub disk_bytes: Option<u64>,
     /// Clock drift that leaders allow for when they read by leases, in a million; none: they have
     /// no leases.
     pub lease_drift: Option<u32>,
@@ -368,7 +371,7 @@ impl Scenario {
             );
         }
         let has_spares = reader.has_in("cluster", "spares");
-        let faults::Declared { faults, is_operator_careless, rots_only_tables, aim } =
+        let faults::Declared { faults, is_operator_careless, rotting, aim } =
             section(&mut reader, "faults", |reader| {
                 faults::read(reader, &cluster, has_spares, &checks)
             });
@@ -422,7 +425,7 @@ impl Scenario {
             disk_space,
             faults,
             is_operator_careless,
-            rots_only_tables,
+            rotting,
             never,
             answer_time,
             messages_max,
@@ -685,6 +688,7 @@ fn cluster(reader: &mut Reader<'_>, nodes: Option<u16>) -> Cluster {
         scrub: reader
             .optional_number("scrub_seconds", 1.0..=86_400.0)
             .map(|seconds| (seconds * SECOND) as u64),
+        disk_bytes: reader.optional_integer("disk_bytes", 2 << 20..=1 << 40),
         lease_drift: reader
             .optional_integer("lease_drift_max_ppm", 0..=500_000)
             .map(|ppm| ppm as u32),

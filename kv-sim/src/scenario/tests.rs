@@ -193,7 +193,7 @@ safety_seconds = -1
          \"bulk\", \"eventual-bulk\", \"client-library\", \"large-strings\", \"key-counts\", \
          \"batched-reads\", \"zones\", \"recovery\", \"etcd\", \"etcd-bursts\", \"etcd-migration\", \
          \"contention-native\", \"contention-redis\", \"contention-sql\", \"contention-mixed\", \
-         \"time\", \"redis-settings\", \"etcd-restores\", not \"queue\"",
+         \"time\", \"redis-settings\", \"etcd-restores\", \"filling\", not \"queue\"",
         "10:1: `workload.mix` must give at least one operation a weight above 0",
         "11:11: `workload.clients` must be a whole number, not of type float",
         "12:1: `network.latency_max_us` must not be below `latency_min_us`; the default \

@@ -137,6 +137,11 @@ pub enum Call {
         /// Addresses at which the node finds the cluster.
         seeds: Vec<Address>,
     },
+    /// A request to one node to reclaim the space of its garbage.
+    Compact {
+        /// The node's address.
+        address: Address,
+    },
     /// A typed operation: a linearizable read, or an update that takes effect at most once. Answered by
     /// [`Answer::Done`].
     Run {
@@ -368,14 +373,16 @@ impl Call {
                 (Target::Several, Kind::Write)
             }
             Self::Txn { .. } => (Target::Several, Kind::Ask),
-            Self::Join { address, .. } => (Target::Node(address), Kind::Change),
+            Self::Join { address, .. } | Self::Compact { address } => {
+                (Target::Node(address), Kind::Change)
+            }
             Self::AddMember { .. } => (Target::Shard(ShardId::META), Kind::Change),
             Self::Levels | Self::Keyspaces | Self::Schema | Self::Access | Self::Time => {
                 (Target::Shard(ShardId::META), Kind::Ask)
             }
             Self::Admin(request) => match request {
                 AdminRequest::Plan { .. } => (Target::Member, Kind::Ask),
-                AdminRequest::Join { .. } => (Target::Member, Kind::Change),
+                AdminRequest::Join { .. } | AdminRequest::Compact => (Target::Member, Kind::Change),
                 AdminRequest::TransferLeader { shard, .. } => (Target::Shard(*shard), Kind::Change),
                 AdminRequest::AddNode { .. }
                 | AdminRequest::RemoveNode { .. }
@@ -466,6 +473,7 @@ impl Call {
                 ClientRequest::AddMember { incarnation, address: address.clone(), newest }
             }
             Self::Levels => ClientRequest::Levels,
+            Self::Compact { .. } => ClientRequest::Admin(AdminRequest::Compact),
             Self::Join { seeds, .. } => {
                 ClientRequest::Admin(AdminRequest::Join { seeds: seeds.clone() })
             }
@@ -541,7 +549,10 @@ impl Call {
             (Self::Map | Self::MapOf(_), ClientReply::Map(view)) => Answer::Map(view),
             (Self::AddMember { .. }, ClientReply::MemberAdded(added)) => Answer::MemberAdded(added),
             (Self::Levels, ClientReply::Levels(levels)) => Answer::Levels(levels),
-            (Self::Admin(_) | Self::Join { .. }, ClientReply::Admin(reply)) => Answer::Admin(reply),
+            (
+                Self::Admin(_) | Self::Join { .. } | Self::Compact { .. },
+                ClientReply::Admin(reply),
+            ) => Answer::Admin(reply),
             _ => return None,
         })
     }

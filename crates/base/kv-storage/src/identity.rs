@@ -29,6 +29,7 @@ use kv_types::codec::{self, CodecError};
 use kv_types::level::FormatLevel;
 use kv_types::storage::StorageReply;
 
+use crate::log::{Log, Stamping};
 use crate::store::aside;
 use crate::vfs::{DirLock, Vfs, read_all};
 
@@ -80,14 +81,23 @@ pub enum IdentityError {
 pub struct IdentityFile {
     vfs: Arc<dyn Vfs>,
     identity: Identity,
+    /// The log may use a format once the lock keeps out the programs that do not know it.
+    stamping: Stamping,
     /// Keeps the directory ours.
     _lock: Arc<DirLock>,
 }
 
 impl IdentityFile {
     /// The file of a directory whose stored identity is `identity`.
-    pub(crate) fn new(vfs: Arc<dyn Vfs>, lock: Arc<DirLock>, identity: Identity) -> Self {
-        Self { vfs, identity, _lock: lock }
+    pub(crate) fn new(
+        vfs: Arc<dyn Vfs>,
+        lock: Arc<DirLock>,
+        identity: Identity,
+        log: &Log,
+    ) -> Self {
+        let stamping: Stamping = log.stamping();
+        stamping.follow(identity.lock);
+        Self { vfs, identity, stamping, _lock: lock }
     }
 
     /// The stored identity.
@@ -116,6 +126,7 @@ impl IdentityFile {
             aside::remove(&*self.vfs)?;
         }
         self.identity = identity.clone();
+        self.stamping.follow(identity.lock);
         Ok(StorageReply::IdentityStored { lock: identity.lock })
     }
 }

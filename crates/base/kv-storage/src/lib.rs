@@ -32,6 +32,7 @@ pub mod identity;
 pub mod log;
 pub mod lsm;
 mod note;
+pub mod recovery;
 pub mod runs;
 pub mod salvage;
 pub mod scheduler;

@@ -96,6 +96,18 @@ mutants! {
     RepairWithoutTombstones: "repair-without-tombstones",
     /// Any corrupt block makes a node give up its whole store.
     CorruptBlockEndsStore: "corrupt-block-ends-store",
+    /// A corrupt block without a copy is simply dropped, so that the older versions below it come back.
+    LossUncoversOldVersions: "loss-uncovers-old-versions",
+    /// A corrupt block that is still cached is given up as if it hid no older version.
+    LossTrustsCache: "loss-trusts-cache",
+    /// A key in a lost range reads as one that does not exist.
+    LostKeyReadsAsAbsent: "lost-key-reads-as-absent",
+    /// A compaction begins only if the disk has room for a second copy of all tables.
+    CompactionNeedsSecondCopy: "compaction-needs-second-copy",
+    /// A replica that is behind on a full disk keeps its rows, so it never gets the deletes that would free them.
+    FullReplicaKeepsOldRows: "full-replica-keeps-old-rows",
+    /// Corruption in the last batch of the log is taken for a torn write.
+    CorruptTailCalledTorn: "corrupt-tail-called-torn",
 }
 
 impl Mutant {

@@ -200,6 +200,24 @@ pub fn open(vfs: Arc<dyn Vfs>, options: OpenOptions) -> Result<Opened, OpenError
     Ok(Opened { lock_gap, ..opened })
 }
 
+/// Locks and opens a data directory whoever it belongs to, and leaves it where it is if it is damaged. None if the
+/// directory is empty.
+///
+/// # Errors
+/// [`OpenError`].
+pub(crate) fn open_as_is(vfs: &Arc<dyn Vfs>) -> Result<Option<Opened>, OpenError> {
+    let vfs: Arc<dyn Vfs> = Arc::new(PooledVfs::new(Arc::clone(vfs), TABLE_FILES_MAX));
+    let locks = Locks::take(&*vfs).map_err(lock_error)?;
+    let Some(identity) = identity::read(&*vfs)? else { return Ok(None) };
+    if !log::exists(&*vfs)? {
+        return Err(OpenError::LogMissing);
+    }
+    let parts = Parts { vfs: &vfs, segment_bytes: SEGMENT_BYTES, tree: TreeOptions::new(0) };
+    let closed: Closed = parts.read_all(&identity)?;
+    let (lock, _) = locks.complete(&*vfs).map_err(lock_error)?;
+    parts.open(&Arc::new(lock), &identity, closed).map(Some)
+}
+
 /// Options for opening the parts of a directory.
 struct Parts<'a> {
     vfs: &'a Arc<dyn Vfs>,
@@ -248,7 +266,8 @@ impl Parts<'_> {
             let identity = aside::finish(vfs, &identity)?;
             opened.recovered.identity = identity.clone();
             opened.recovered.damage = found;
-            opened.identity = IdentityFile::new(self.vfs.clone(), lock.clone(), identity);
+            opened.identity =
+                IdentityFile::new(self.vfs.clone(), lock.clone(), identity, &opened.log);
         }
         Ok(opened)
     }
@@ -326,7 +345,7 @@ impl Parts<'_> {
                 Err(damage) => damaged(identity.clone(), damage),
             },
         };
-        let identity = IdentityFile::new(vfs, lock, identity.clone());
+        let identity = IdentityFile::new(vfs, lock, identity.clone(), &log);
         Ok(Opened { recovered, log, engine, identity, lock_gap: None })
     }
 

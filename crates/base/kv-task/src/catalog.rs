@@ -8,10 +8,11 @@ use kv_router::{Call, CallError};
 use kv_types::cluster::Member;
 use kv_types::cluster_time::ClusterTime;
 use kv_types::eventual::{Holdings, Reply};
-use kv_types::id::{KeyspaceId, NodeId, Timestamp};
+use kv_types::id::{KeyspaceId, NodeId, ShardId, Timestamp};
 use kv_types::index::SchemaView;
 use kv_types::keyspace::{self, HOLD_MS, KeyspaceChange, Keyspaces};
 use kv_types::planted;
+use kv_types::read::Inspection;
 use kv_types::time::Instant;
 use kv_types::values::Output;
 
@@ -132,4 +133,28 @@ async fn renew(store: impl Store, mut hold: keyspace::Hold) {
             let _ = store.call(Call::ChangeKeyspace(KeyspaceChange::Hold(hold))).await;
         }
     }
+}
+
+/// What one shard keeps of a strict keyspace beside its newest versions.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Retention {
+    /// About the bytes of the overwritten and deleted values that can still be read.
+    pub bytes: u64,
+    /// The keyspace's own retention period, if it has one.
+    pub period_ms: Option<u64>,
+}
+
+/// Asks a shard for its [`Retention`]. Nodes of 0.5.0 refuse that.
+pub async fn retention<S: Store>(
+    store: &S,
+    (shard, at): (ShardId, Timestamp),
+    keyspace: KeyspaceId,
+) -> Result<Option<Retention>, S::Error> {
+    let call = Call::Inspect(shard, at, Inspection::Retention(keyspace).into());
+    let Ok(Output::Ints(numbers)) = answer::done(store.call(call).await?).result else {
+        return Ok(None);
+    };
+    let [bytes, ms] = numbers[..] else { return Ok(None) };
+    let period_ms: Option<u64> = (ms > 0).then(|| ms.cast_unsigned());
+    Ok(Some(Retention { bytes: bytes.cast_unsigned(), period_ms }))
 }

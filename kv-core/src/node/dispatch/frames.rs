@@ -50,7 +50,7 @@ impl Node {
             }
             (None, Phase::Running) => {
                 if !self.copies.check_run(&mut self.core, &frame) {
-                    return;
+                    return self.look_for_removal(frame);
                 }
                 self.moves.watchdog.on_frame(&mut self.core, frame.from);
                 if let Some(link) = self.core.links.get_mut(&frame.from) {
@@ -89,6 +89,13 @@ impl Node {
                 RepairMessage::Fetch(range) => {
                     let request = StorageRequest::CopyRange { to: from, range };
                     self.core.outbox.push(Output::Store(request));
+                }
+                RepairMessage::AskSize(shard) => self
+                    .core
+                    .outbox
+                    .push(Output::Store(StorageRequest::Measure { to: from, shard })),
+                RepairMessage::Size(size) => {
+                    self.snapshots.eviction.on_size(&mut self.core, from, size)
                 }
                 RepairMessage::Copy(copy) => self.range_repair.on_copy(&mut self.core, copy),
                 RepairMessage::WantSnapshot(shard) => {

@@ -92,6 +92,18 @@ impl Node {
         }
     }
 
+    /// Takes only the news of its own removal from a frame that does not count otherwise. A node that has just started
+    /// must learn that before it forms a quorum with others that were removed along with it.
+    pub(super) fn look_for_removal(&mut self, frame: PeerFrame) {
+        for message in frame.messages {
+            if let PeerMessage::Map(MapMessage::Map(map)) = message
+                && map.is_removed(self.core.config.id)
+            {
+                return self.learn_map(map);
+            }
+        }
+    }
+
     /// Takes a message about maps.
     pub(super) fn on_map_message(&mut self, from: NodeId, message: MapMessage) {
         let own = self.core.map_version();

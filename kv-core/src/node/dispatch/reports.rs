@@ -89,7 +89,10 @@ impl Node {
         };
         report.diverged = shards.filter(has_diverged).collect();
         let corrupt = self.core.corruption.ranges.iter().take(CORRUPT_RANGES_MAX);
-        report.corrupt = corrupt.map(|range| range.to_string()).collect();
+        report.corrupt = corrupt.map(|range| self.core.describe(range)).collect();
+        let lost = self.core.corruption.lost.iter().take(CORRUPT_RANGES_MAX);
+        report.lost = lost.map(|range| self.core.describe(range)).collect();
+        report.compaction = self.core.compaction;
         report.stalled = self.core.corruption.stalled.clone();
         report.corruption_count = self.core.corruption_count;
         report

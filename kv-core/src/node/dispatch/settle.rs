@@ -124,6 +124,7 @@ impl Node {
         self.rights.on_timeout(&mut self.core);
         silence::on_deadlines(&mut self.core);
         self.repair_ranges();
+        self.snapshots.eviction.on_timeout(&mut self.core);
         let has_shared_cells = self.eventual.has_shared_cells(&self.core);
         if let Some(damage) = self.latent_damage.on_timeout(&mut self.core, has_shared_cells) {
             self.become_suspect(damage);
@@ -136,11 +137,11 @@ impl Node {
 
     /// Repeats the requests for corrupt rows. Gossip sees to it that a timer fires often enough.
     fn repair_ranges(&mut self) {
+        self.snapshots.requests.ask(&mut self.core);
         if !self.core.corruption.is_unrepaired {
             return;
         }
         self.range_repair.ask(&mut self.core);
-        self.snapshots.requests.ask(&mut self.core);
         if let Some(damage) = ranges::needs_rebuild(&self.core) {
             self.latent_damage.on_found(&mut self.core, damage);
         }

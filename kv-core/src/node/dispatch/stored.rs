@@ -3,7 +3,7 @@
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
-use kv_types::id::{LogId, LogIndex, RequestHandle, ShardId, Timestamp};
+use kv_types::id::{LogId, LogIndex, NodeId, RequestHandle, ShardId, Timestamp};
 use kv_types::level::FormatLevel;
 use kv_types::op::{Page, WriteResult};
 use kv_types::read::Answer;
@@ -73,13 +73,13 @@ impl Node {
             StorageReply::Corruption(report) => {
                 self.range_repair.on_report(&mut self.core, *report);
                 self.snapshots.requests.ask(&mut self.core);
+                self.eventual.follow_stall(&mut self.core);
             }
+            StorageReply::Compacted(result) => self.core.compaction = Some(result),
             StorageReply::RangeCopied { to, copy } => {
-                if self.core.links.contains_key(&to) {
-                    let message = RepairMessage::Copy(*copy);
-                    self.core.outbox.send(to, PeerMessage::Repair(message.into()));
-                }
+                self.answer_peer(to, RepairMessage::Copy(*copy))
             }
+            StorageReply::Measured { to, size } => self.answer_peer(to, RepairMessage::Size(size)),
             StorageReply::IdentityStored { lock } => {
                 self.upgrade.lock = lock;
                 if formation::on_identity_stored(&mut self.core) {
@@ -106,6 +106,13 @@ impl Node {
                 }
             }
             StorageReply::ShardRemoved { shard } => map::on_shard_removed(&mut self.core, shard),
+        }
+    }
+
+    /// The peer may have been removed while the store worked.
+    fn answer_peer(&mut self, to: NodeId, message: RepairMessage) {
+        if self.core.links.contains_key(&to) {
+            self.core.outbox.send(to, PeerMessage::Repair(message.into()));
         }
     }
 
@@ -197,6 +204,7 @@ impl Node {
             Err(ReadError::Corrupt(range)) => {
                 ClientReply::Refused(self.core.corrupt(&range, RefusalClass::AgainHere))
             }
+            Err(ReadError::Lost(range)) => ClientReply::Refused(self.core.lost(&range)),
             Err(ReadError::NoRoom) => ClientReply::Refused(Refusal::Overloaded),
             Err(error @ ReadError::NotApplied { .. }) => {
                 panic!("a read is handed out only when its index is applied: {error}")

@@ -185,8 +185,12 @@ impl Eventual {
 
     /// Returns whether the other hosts have this node's cells, as far as it can tell.
     pub(crate) fn has_shared_cells(&self, core: &Core) -> bool {
-        self.backlog() == (0, 0)
-            && self.peers.values().all(|peer| peer.is_reachable(core.now) && peer.passed.is_some())
+        // No pass gets through corrupt rows.
+        let is_corrupt: bool = self.log.is_corrupt;
+        let has_cells =
+            |peer: &Peer| peer.is_reachable(core.now) && (is_corrupt || peer.passed.is_some());
+        (is_corrupt || self.backlog() == (0, 0))
+            && self.peers.values().all(has_cells)
             && self.stored.catalog.eventual().all(|keyspace| keyspace.count(Setting::Replicas) > 1)
     }
 }

@@ -3,6 +3,7 @@
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::vec;
 use alloc::vec::Vec;
+use core::mem;
 
 use kv_types::eventual::{Body, Refused};
 use kv_types::id::{LogId, LogIndex, NodeId, RequestHandle, ShardId, Term, Timestamp};
@@ -53,6 +54,10 @@ pub(super) struct Log {
     entries: VecDeque<Entry>,
     /// The number of them that the store has not got.
     fresh_count: usize,
+    /// The entries that are durable and not applied. A store that has stalled needs them again.
+    unapplied: VecDeque<Entry>,
+    pub(super) is_stalled: bool,
+    pub(super) is_corrupt: bool,
     /// The entries that are not applied, with their sizes.
     pending: BTreeMap<LogIndex, (Purpose, usize)>,
     pending_bytes: usize,
@@ -62,11 +67,19 @@ pub(super) struct Log {
 
 impl Log {
     pub(super) fn has_room(&self) -> bool {
-        self.pending_bytes < PENDING_BYTES_MAX
+        self.pending_bytes < PENDING_BYTES_MAX && !self.is_stalled
     }
 
     pub(super) fn takes_reads(&self) -> bool {
         self.reads.len() < READS_MAX
+    }
+
+    fn apply(&mut self, core: &mut Core, entries: Vec<Entry>) {
+        self.unapplied.extend(entries.iter().cloned());
+        if !self.is_stalled {
+            let request = StorageRequest::Apply { shard: ShardId::LOCAL, entries };
+            core.outbox.push(Output::Store(request));
+        }
     }
 
     pub(super) fn check_invariants(&self) {
@@ -106,8 +119,23 @@ impl Eventual {
         let log = &mut self.log;
         (log.floor, log.last) =
             (floor.index, entries.last().map_or(applied, |entry| entry.id).index);
-        core.outbox.push(Output::Store(StorageRequest::Apply { shard: ShardId::LOCAL, entries }));
+        log.apply(core, entries);
         self.release(core, applied);
+    }
+
+    /// Repeats the entries that the store has left out, once it has given up the corrupt rows that they need.
+    pub(crate) fn follow_stall(&mut self, core: &mut Core) {
+        let is_stalled: bool = core.corruption.stalled.contains(&ShardId::LOCAL);
+        let is_corrupt: bool =
+            core.corruption.ranges.iter().any(|it| it.rows.shard == ShardId::LOCAL);
+        let was_corrupt: bool = mem::replace(&mut self.log.is_corrupt, is_corrupt);
+        if mem::replace(&mut self.log.is_stalled, is_stalled) && !is_stalled {
+            let entries: Vec<Entry> = mem::take(&mut self.log.unapplied).into();
+            self.log.apply(core, entries);
+        } else if was_corrupt {
+            // Only the answer to an apply tells an idle node that it has rows to refill.
+            self.log.apply(core, Vec::new());
+        }
     }
 
     pub(super) fn append_local(&mut self, core: &mut Core) {
@@ -134,7 +162,7 @@ impl Eventual {
                 core.recorder.enter(core.now, *handle, Stage::Apply);
             }
         }
-        core.outbox.push(Output::Store(StorageRequest::Apply { shard: ShardId::LOCAL, entries }));
+        log.apply(core, entries);
     }
 
     pub(crate) fn release(&mut self, core: &mut Core, floor: LogId) {
@@ -156,6 +184,7 @@ impl Eventual {
             return;
         };
         self.log.applied = applied.index;
+        while self.log.unapplied.pop_front_if(|it| it.id.index <= applied.index).is_some() {}
         self.on_local_summary(core, *summary);
         for (index, outcome) in outcomes {
             let Some((purpose, bytes)) = self.log.pending.remove(&index) else { continue };
@@ -211,6 +240,14 @@ impl Eventual {
                     handle,
                     ClientReply::Refused(Refusal::Damaged { node: core.config.id, damage }),
                 );
+            }
+            (
+                Some(Purpose::Client(_) | Purpose::Work(_)),
+                Err(ReadError::Corrupt(range) | ReadError::Lost(range)),
+            ) => self.refuse_as_corrupt(core, handle, &range),
+            (Some(Purpose::Pass(node, _)), Err(_)) => self.end_pass(core, node, false),
+            (Some(Purpose::Hints(node)), Err(_)) => {
+                self.peers.get_mut(&node).into_iter().for_each(|it| it.is_handing_over = false);
             }
             (Some(Purpose::Client(_)), result) => {
                 core.reply(

@@ -21,7 +21,7 @@ use alloc::sync::Arc;
 use core::mem;
 use core::time::Duration;
 
-use kv_types::eventual::{Body, Message, Progress, Refused};
+use kv_types::eventual::{Body, Cell, Cells, Message, Progress, Refused};
 use kv_types::id::{KeyspaceId, NodeId, RequestHandle};
 use kv_types::keyspace::Catalog;
 use kv_types::machine::{LocalCommand, LocalQuery, LocalSummary};
@@ -203,7 +203,9 @@ impl Eventual {
             Body::Beacon(beacon) => self.on_beacon(core, from, (epoch, id), beacon),
             // The rounds have not waited for any other node, so its cells may be deleted ones.
             _ if !is_host => {}
-            Body::Push(cells) if self.log.has_room() && !core.disk.is_scarce => {
+            Body::Push(cells)
+                if self.log.has_room() && (!core.disk.is_scarce || are_deletes(&cells)) =>
+            {
                 if cells.cells.len() >= FLOOD_CELLS {
                     self.flooded_at = core.now;
                 }
@@ -211,7 +213,7 @@ impl Eventual {
             }
             Body::Push(_) => self.tell(core, from, id, Body::Stored(Refused::All)),
             Body::Fetch(_) | Body::Compare(_) if !self.log.takes_reads() => {}
-            Body::Fetch(key) => self.read_local(core, LocalQuery::Cells(alloc::vec![key]), answer),
+            Body::Fetch(key) => self.read_local(core, LocalQuery::Cell(key), answer),
             Body::Compare(probes) => {
                 self.read_local(core, LocalQuery::Judge(epoch, probes), answer)
             }
@@ -220,4 +222,9 @@ impl Eventual {
             }
         }
     }
+}
+
+/// Returns whether a push only frees space, so that a disk without room must take it.
+fn are_deletes(push: &Cells) -> bool {
+    push.cells.values().all(|bytes| Cell::decode(bytes, 0).is_some_and(|cell| !cell.has_value()))
 }

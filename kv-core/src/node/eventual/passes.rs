@@ -114,7 +114,7 @@ impl Eventual {
         self.read_local(core, query, Purpose::Pass(node, number));
     }
 
-    fn end_pass(&mut self, core: &mut Core, node: NodeId, is_through: bool) {
+    pub(super) fn end_pass(&mut self, core: &mut Core, node: NodeId, is_through: bool) {
         let Some(peer) = self.peers.get_mut(&node) else { return };
         let Some(Pass { begun, has_gap, .. }) = peer.pass.take() else { return };
         let (pause, taken) = (core.config.compare_pause, core.now.saturating_since(begun.at));

@@ -5,9 +5,9 @@
 //! turn to the next nodes of the ring if homes are away or slow.
 
 use alloc::collections::BTreeMap;
+use alloc::format;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
-use alloc::{format, vec};
 use core::time::Duration;
 
 use bytes::Bytes;
@@ -15,12 +15,13 @@ use kv_types::eventual::{
     Action, Body, Cell, Cells, Effect, Holdings, Origin, Placement, Refused, Reply, Request,
     Served, Subject, Sum, Ticket,
 };
-use kv_types::id::{KeyspaceId, NodeId, RequestHandle, Timestamp};
+use kv_types::id::{KeyspaceId, NodeId, RequestHandle, ShardId, Timestamp};
 use kv_types::keyspace::{Keyspace, Setting};
 use kv_types::machine::{LocalCommand, LocalQuery};
 use kv_types::op::{KEY_BYTES_MAX, Key};
 use kv_types::time::Instant;
 use kv_types::values::{ErrorKind, KeyOp, Op, ValueError};
+use kv_types::wire::repair::CorruptRange;
 use kv_types::wire::{ClientReply, Refusal, RefusalClass};
 
 use super::Eventual;
@@ -322,6 +323,12 @@ impl Eventual {
             ))
         } else if action.is_update() && core.disk.is_full && !action.needs_no_room() {
             Refusal::NoSpace { node: core.config.id }
+        } else if action.is_update()
+            && let Some(range) =
+                core.corruption.ranges.iter().find(|it| it.rows.shard == ShardId::LOCAL)
+            && self.log.is_stalled
+        {
+            core.corrupt(range, RefusalClass::AgainElsewhere)
         } else if self.work.len() >= WORK_MAX || (action.is_update() && !self.log.has_room()) {
             Refusal::Overloaded
         } else {
@@ -342,11 +349,9 @@ impl Eventual {
         let is_me = node == core.config.id;
         let waiting: Option<RequestHandle> = (work.nodes.len() < work.quorum).then_some(handle);
         match &work.state {
-            State::Read(..) if is_me => self.read_local(
-                core,
-                LocalQuery::Cells(vec![work.key.clone()]),
-                Purpose::Work(handle),
-            ),
+            State::Read(..) if is_me => {
+                self.read_local(core, LocalQuery::Cell(work.key.clone()), Purpose::Work(handle))
+            }
             State::Read(..) => {
                 self.ask_host(core, node, Body::Fetch(work.key.clone()), Errand::Read(handle))
             }
@@ -366,6 +371,10 @@ impl Eventual {
         let Some(mut work) = self.work.remove(&handle) else { return };
         let (mut effect, cells) = match result {
             Ok(written) => written,
+            // Another replica may have the cell that is lost here.
+            Err(error) if error.kind == ErrorKind::Broken && self.is_replicated(&work.key) => {
+                return core.reply(handle, ClientReply::Refused(elsewhere(error.text)));
+            }
             Err(error) => return core.reply(handle, ClientReply::Refused(error.into())),
         };
         let (me, quorum) = (core.config.id, work.quorum);
@@ -507,6 +516,26 @@ impl Eventual {
         }
         planted!(ReadAnswersFirstCell, return decode(&cells[0]));
         all
+    }
+
+    fn is_replicated(&self, key: &Key) -> bool {
+        self.stored.catalog.homes_of(key).len() > 1
+    }
+
+    /// Ends a read whose cells are unreadable here.
+    pub(super) fn refuse_as_corrupt(
+        &mut self,
+        core: &mut Core,
+        handle: RequestHandle,
+        range: &CorruptRange,
+    ) {
+        self.work.remove(&handle);
+        let refusal: Refusal = if core.corruption.lost.contains(range) {
+            core.lost(range)
+        } else {
+            core.corrupt(range, RefusalClass::AgainElsewhere)
+        };
+        core.reply(handle, ClientReply::Refused(refusal));
     }
 
     pub(super) fn give_up_work(&mut self, core: &mut Core, handle: RequestHandle) {

@@ -1,9 +1,10 @@
-//! The removal of tombstones, expired values and strays, one small entry at a time.
+//! The removal of tombstones, expired values and strays, and the corrections after a loss of rows, one small entry at a
+//! time.
 
 use core::mem;
 
 use kv_types::id::{KeyspaceId, Timestamp};
-use kv_types::machine::{LocalCommand, LocalOutcome};
+use kv_types::machine::{LocalCommand, LocalOutcome, RefillStep};
 
 use super::log::Purpose;
 use super::{Eventual, Upkeep};
@@ -21,7 +22,13 @@ impl Eventual {
             .drop_from
             .take()
             .or_else(|| mem::take(&mut upkeep.may_drop).then_some((KeyspaceId::DEFAULT, 0)));
-        let command = if let Some(from) = from.filter(|_| stored.stray_count > 0) {
+        let command = if let Some(step) = stored.refill {
+            upkeep.drop_from = from;
+            match step {
+                RefillStep::Begin(loss_count) => LocalCommand::BeginRefill(loss_count),
+                RefillStep::Continue => LocalCommand::Refill,
+            }
+        } else if let Some(from) = from.filter(|_| stored.stray_count > 0) {
             let passes = self
                 .peers
                 .iter()

@@ -15,13 +15,14 @@ use kv_types::level::FormatLevel;
 use kv_types::machine::{Command, MetaCommand};
 use kv_types::plan;
 use kv_types::plan::Change;
-use kv_types::storage::Outcome;
+use kv_types::storage::{Compaction, Outcome, StorageRequest};
 use kv_types::wire::{
     Added, AdminReply, AdminRequest, ClientReply, LeadersMessage, PeerMessage, Refusal,
 };
 
 use super::upgrade::Upgrade;
 use super::{handover, zones};
+use crate::node::Output;
 use crate::node::shared::Core;
 use crate::node::shared::checks::check_size;
 use crate::node::shared::waiting::{Hold, ReplyTo};
@@ -66,6 +67,11 @@ pub(crate) fn on_request(
             return Some(transfer_leader(core, shard, to));
         }
         AdminRequest::Plan { change } => return Some(plan_change(core, change)),
+        AdminRequest::Compact => {
+            core.compaction = Some(Compaction::Running);
+            core.outbox.push(Output::Store(StorageRequest::Compact));
+            return Some(ClientReply::Admin(AdminReply::Done));
+        }
         AdminRequest::Join { .. } => return Some(refuse_to_join(core)),
         AdminRequest::Zones(change) => zones::check(core, &change)
             .and_then(|()| propose_members(core, reply_to, MetaCommand::Zones(change))),

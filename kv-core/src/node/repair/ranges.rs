@@ -7,21 +7,28 @@
 //! A replica whose *applies* need such rows is stalled. It hands its leadership over, and
 //! [asks for a snapshot](crate::node::snapshots).
 //!
-//! **What this leaves out:** the rows of eventual keyspaces, more rows than fit into memory, and replicas that run
-//! release 0.5.0. For these, the node [gives up its whole store](super::latent).
+//! Without another replica, the store [abandons](StorageRequest::AbandonRange) the rows. So it does with those of
+//! eventual keyspaces, which anti-entropy brings back.
+//!
+//! **What this leaves out:** more rows than fit into memory, and replicas that run release 0.5.0. For these, the node
+//! [gives up its whole store](super::latent). And rows that all of several replicas have lost are never abandoned,
+//! because the replicas would have to lose exactly the same ones.
 
 use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
+use alloc::string::String;
 use alloc::vec::Vec;
 use core::time::Duration;
 
 use kv_types::id::{NodeId, ShardId};
+use kv_types::level::FormatLevel;
 use kv_types::storage::{StorageDamage, StorageRequest};
 use kv_types::time::Instant;
 use kv_types::wire::PeerMessage;
 use kv_types::wire::repair::{CorruptRange, Corruption, RangeCopy, RepairMessage, RowRange};
 
 use crate::node::shared::Core;
+use crate::node::shared::replica::Replica;
 use crate::node::{Event, Output};
 use crate::raft::Role;
 
@@ -51,10 +58,13 @@ impl RangeRepair {
         for damage in core::mem::take(&mut report.found) {
             core.corruption_count += 1;
             let ranges = report.ranges.iter().filter(|range| range.damage.file == damage.file);
-            let ranges: Vec<RowRange> = ranges.map(|range| range.rows.clone()).collect();
+            let ranges: Vec<String> = ranges.map(|it| it.rows.describe(&core.catalog())).collect();
             core.outbox.push(Output::Event(Event::CorruptionFound { damage, ranges }));
         }
-        if was_unrepaired && !report.is_unrepaired {
+        let mut new_losses = report.lost.iter().filter(|it| !core.corruption.lost.contains(it));
+        if let Some(range) = new_losses.next() {
+            core.outbox.push(Output::Event(Event::KeysLost(core.describe(range))));
+        } else if was_unrepaired && !report.is_unrepaired && report.lost.is_empty() {
             core.outbox.push(Output::Event(Event::CorruptionRepaired));
         }
         let before: Corruption = core::mem::replace(&mut core.corruption, report);
@@ -81,7 +91,9 @@ impl RangeRepair {
             let fetch: &mut Fetch = self.fetches.entry(rows.clone()).or_default();
             fetch.asked_at = Some(core.now);
             fetch.asked_count += 1;
-            if let Some(at) = fetch.asked_count.checked_rem(sources.len()) {
+            if is_only_copy(core, rows.shard) {
+                core.outbox.push(Output::Store(StorageRequest::AbandonRange(rows.clone())));
+            } else if let Some(at) = fetch.asked_count.checked_rem(sources.len()) {
                 let message = RepairMessage::Fetch(rows.clone());
                 core.outbox.send(sources[at], PeerMessage::Repair(message.into()));
             }
@@ -115,12 +127,22 @@ impl RangeRepair {
 pub(crate) fn needs_rebuild(core: &Core) -> Option<StorageDamage> {
     let is_beyond_repair = |range: &&CorruptRange| {
         let mut sources = other_replicas(core, range.rows.shard);
+        // The store gives up eventual rows only in the newest format.
+        let is_stuck: bool =
+            range.rows.shard == ShardId::LOCAL && !is_only_copy(core, ShardId::LOCAL);
         core.corruption.is_extensive
-            || range.rows.shard == ShardId::LOCAL
+            || is_stuck
             || sources.any(|source| core.can_repair(source) == Some(false))
     };
     let range: &CorruptRange = core.corruption.ranges.iter().find(is_beyond_repair)?;
     Some(range.damage.clone())
+}
+
+/// Returns whether no other node has the rows of a shard, and the store may record their loss.
+fn is_only_copy(core: &Core, shard: ShardId) -> bool {
+    let is_alone = |replica: &Replica| replica.group.configuration().members().eq([core.config.id]);
+    core.level >= FormatLevel::LOST_RANGES
+        && (shard == ShardId::LOCAL || core.replicas.get(&shard).is_some_and(is_alone))
 }
 
 fn other_replicas(core: &Core, shard: ShardId) -> impl Iterator<Item = NodeId> {

@@ -2,9 +2,10 @@
 
 use alloc::format;
 use alloc::string::String;
+use alloc::sync::Arc;
 
 use kv_types::id::{NodeId, ShardId};
-use kv_types::machine::{LocalShardId, StoredKey};
+use kv_types::keyspace::Catalog;
 use kv_types::op::Key;
 use kv_types::wire::repair::{CorruptRange, RepairMessage};
 use kv_types::wire::{Refusal, RefusalClass};
@@ -14,30 +15,45 @@ use super::Core;
 impl Core {
     /// The refusal of a request that needs corrupt rows. A repair usually ends it within a second.
     pub(crate) fn corrupt(&self, range: &CorruptRange, class: RefusalClass) -> Refusal {
+        self.refuse_for("has corrupt data that no replica has repaired yet", range, class)
+    }
+
+    /// The refusal of a request that needs rows that are lost for good.
+    pub(crate) fn lost(&self, range: &CorruptRange) -> Refusal {
+        self.refuse_for("has lost keys to corruption", range, RefusalClass::Final)
+    }
+
+    fn refuse_for(&self, what: &str, range: &CorruptRange, class: RefusalClass) -> Refusal {
         let node: NodeId = self.config.id;
         // The bounds are keys of the cluster, which not every user may know.
         let has_no_users: bool = self.summary(ShardId::META).is_some_and(|it| it.access.is_none());
         let text: String = if has_no_users {
-            format!("{node} has corrupt data that no replica has repaired yet: {range}")
+            format!("{node} {what}: {}", self.describe(range))
         } else {
-            let CorruptRange { damage, .. } = range;
-            format!(
-                "{node} has corrupt data that no replica has repaired yet: {damage}; 'kv doctor' names the keys"
-            )
+            format!("{node} {what}: {}; 'kv doctor' names the keys", range.damage)
         };
         Refusal::Other { code: Refusal::CORRUPT, class, text }
     }
 
+    /// A corrupt range in words.
+    pub(crate) fn describe(&self, range: &CorruptRange) -> String {
+        range.describe(&self.catalog())
+    }
+
+    /// The newest catalog that a replica has applied, for the names of keyspaces.
+    pub(crate) fn catalog(&self) -> Arc<Catalog> {
+        let summaries = self.replicas.values().filter_map(|replica| replica.summary.as_ref());
+        summaries.map(|it| &it.catalog).max_by_key(|it| it.version).cloned().unwrap_or_default()
+    }
+
     /// Refuses a write to a key that may be corrupt, because its entry would stall the whole shard.
     pub(crate) fn check_intact(&self, shard: ShardId, key: &Key) -> Result<(), Refusal> {
-        for range in self.corruption.ranges.iter().filter(|range| range.rows.shard == shard) {
-            let stored = StoredKey::prefix(LocalShardId(0), key);
-            let leads: bool = self.replicas.get(&shard).is_some_and(|it| it.is_leader());
-            if leads && range.rows.may_have_key(&stored[size_of::<u32>()..]) {
-                return Err(self.corrupt(range, RefusalClass::AgainHere));
-            }
+        let is_hit = |range: &&CorruptRange| range.rows.shard == shard && range.rows.contains(key);
+        let leads = || self.replicas.get(&shard).is_some_and(|it| it.is_leader());
+        match self.corruption.ranges.iter().find(is_hit) {
+            Some(range) if leads() => Err(self.corrupt(range, RefusalClass::AgainHere)),
+            Some(_) | None => Ok(()),
         }
-        Ok(())
     }
 
     /// Refuses all requests for a stalled shard. An earlier attempt may be among the entries that wait.

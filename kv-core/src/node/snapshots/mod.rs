@@ -15,6 +15,7 @@
 //!
 //! **May touch:** the logs of all replicas, and the state of one that sends or receives; it may create an empty one.
 
+mod eviction;
 mod retention;
 mod stalled;
 mod window;
@@ -49,6 +50,7 @@ pub(crate) struct Snapshots {
     sending: BTreeMap<(ShardId, NodeId), Sending>,
     receiving: SortedMap<ShardId, Receiving>,
     pub(super) requests: stalled::SnapshotRequests,
+    pub(super) eviction: eviction::Eviction,
     pub(super) retention: Retention,
 }
 
@@ -324,8 +326,13 @@ impl Snapshots {
         if !replica.group.on_snapshot_offer(core.now, from, term, id.last) {
             return;
         }
-        // A full disk spends up to half of its reserve on a snapshot, but only if the shard is down without it.
-        if core.disk.is_full && (core.disk.is_scarce || core.has_quorum_elsewhere(id.shard, from)) {
+        // A full disk spends up to half of its reserve on a snapshot, but only if the shard is down without it, or
+        // the replica is of no use.
+        let can_wait = || {
+            core.has_quorum_elsewhere(id.shard, from)
+                && !core.corruption.stalled.contains(&id.shard)
+        };
+        if core.disk.is_full && (core.disk.is_scarce || can_wait()) {
             if self.receiving.remove(&id.shard).is_some() {
                 core.outbox.push(Output::Store(StorageRequest::DropStaged { shard: id.shard }));
             }

@@ -175,6 +175,7 @@ impl Invariants {
             Event::SpaceChanged { .. }
             | Event::CorruptionFound { .. }
             | Event::CorruptionRepaired
+            | Event::KeysLost(_)
             | Event::Joined
             | Event::Repaired
             | Event::WipedNode
@@ -400,6 +401,10 @@ impl Invariants {
         if self.misapplied.contains(&(server, *shard)) {
             return Ok(());
         }
+        let Some(state_hash) = state_hash else {
+            past.states.clear();
+            return Ok(());
+        };
         let known = *past.states.entry(last.index).or_insert(*state_hash);
         if known == *state_hash {
             return Ok(());
@@ -476,7 +481,8 @@ mod tests {
         let mut commit = |index, configuration: Configuration| {
             let configurations = vec![(id(index), configuration)];
             let entries = (1..=index).map(|at| (id(at), 0)).collect();
-            let applied = Applied { shard: ShardId(1), entries, configurations, state_hash: index };
+            let applied =
+                Applied { shard: ShardId(1), entries, configurations, state_hash: Some(index) };
             invariants.on_applied(ProcessId::Server(0), &applied)
         };
         assert_eq!(commit(1, joint(1, &[1, 2, 3], &[])), Ok(()));

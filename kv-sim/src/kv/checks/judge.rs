@@ -19,7 +19,7 @@ use crate::kv::clients::workload::History;
 use crate::kv::cluster::replica::{Replica, server_at};
 use crate::kv::cluster::server::Server;
 use crate::kv::system::KvSystem;
-use crate::scenario::{Expect, Scenario};
+use crate::scenario::{Expect, Rotting, Scenario};
 
 /// Checks that every replica holds what the clients were promised. Data that may have rotted may
 /// also be refused.
@@ -32,7 +32,7 @@ pub(in crate::kv) fn durability(
     if !world.is_complete() {
         return Check::skipped(name, "the run ended before this check");
     }
-    if scenario.expect == Expect::Refusal && !scenario.rots_only_tables {
+    if scenario.expect == Expect::Refusal && scenario.rotting != Rotting::Tables {
         return Check::skipped(name, "corruption may have destroyed data");
     }
     if let Some((server, _)) = world.servers().find(|(_, machine)| machine.is_none()) {
@@ -69,8 +69,13 @@ pub(in crate::kv) fn durability(
                 }
                 Err(damage) => return Check::fail(name, format!("{server}: {damage}")),
             };
+            // Reads of these fail, which the history shows.
+            let lost = replica.engine().machine(shard).map_or(&[][..], |machine| machine.lost());
+            let is_lost =
+                |key: &Key| !held.contains_key(key) && lost.iter().any(|it| it.rows.contains(key));
             let broken = keys
                 .iter()
+                .filter(|key| !is_lost(key))
                 .find_map(|key| Some((*key, history.broken_promise(key, held.get(key))?)));
             if let Some((key, broken)) = broken {
                 let key = String::from_utf8_lossy(&key.bytes);

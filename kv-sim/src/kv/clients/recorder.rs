@@ -59,6 +59,7 @@ pub(crate) enum Proof {
     Upsert,
     DroppedIndex,
     Outage,
+    SpaceReturned,
 }
 
 #[derive(Debug, Default)]

@@ -14,11 +14,12 @@ use kv_storage::lsm::{self, TreeOptions};
 use kv_storage::mutants::Mutants;
 use kv_storage::vfs::{SimDisk, Vfs};
 use kv_types::id::Incarnation;
+use kv_types::level::FormatLevel;
 use kv_types::op::WriteResult;
 use kv_types::wire::Refusal;
 
 use crate::engine::{Check, Draw, ProcessId, Rng};
-use crate::scenario::Memory;
+use crate::scenario::{Memory, Rotting};
 
 /// Size of a segment of the log.
 pub(in crate::kv) const SEGMENT_BYTES: u64 = 64 * 1024;
@@ -50,15 +51,24 @@ pub(in crate::kv) fn tree_options(memory: Memory, mutants: Mutants, seed: u64) -
     }
 }
 
+/// An empty disk of a size.
+pub(in crate::kv) fn new(bytes: Option<u64>) -> SimDisk {
+    let disk = SimDisk::new();
+    disk.set_capacity(bytes);
+    disk
+}
+
 /// Changes some bits of one file of a server. None if it has none yet, or no cluster that could repair it.
-pub(in crate::kv) fn rot(disk: &SimDisk, only_tables: bool, rng: &mut Rng) -> Option<String> {
+pub(in crate::kv) fn rot(disk: &SimDisk, rotting: Rotting, rng: &mut Rng) -> Option<String> {
     let identity = kv_storage::identity::read(disk).ok()?.filter(|it| it.cluster.is_some())?;
     let in_tree = |name: String| format!("{TREE_FOLDER}/{name}");
     let tables = disk.list(TREE_FOLDER).unwrap_or_default().into_iter().map(in_tree);
     let names = disk.list("").unwrap_or_default().into_iter().chain(tables);
     let is_data = |name: &String| {
         let is_aside = name.contains(ASIDE_PREFIX);
-        ((name.starts_with("wal-") && !only_tables) || name.ends_with(".kvt")) && !is_aside
+        let is_log: bool = name.starts_with("wal-") && rotting != Rotting::Tables;
+        let is_table: bool = name.ends_with(".kvt") && rotting != Rotting::Log;
+        (is_log || is_table) && !is_aside
     };
     let files: Vec<String> = names.filter(is_data).collect();
     if files.is_empty() {
@@ -66,7 +76,9 @@ pub(in crate::kv) fn rot(disk: &SimDisk, only_tables: bool, rng: &mut Rng) -> Op
     }
     let path = &files[rng.index(files.len())];
     let tail = kv_storage::log::unconfirmed_tail(disk, identity.incarnation);
-    let spared: Range<u64> = tail.filter(|(file, _)| file == path).map_or(0..0, |(_, range)| range);
+    let tail =
+        tail.filter(|(file, _)| file == path && identity.lock < FormatLevel::STAMPED_BATCHES);
+    let spared: Range<u64> = tail.map_or(0..0, |(_, range)| range);
     let mut rotten = 0;
     for _ in 0..rng.between(1, BITS_MAX) {
         rotten += u32::from(rot_one(disk, path, &spared, rng));

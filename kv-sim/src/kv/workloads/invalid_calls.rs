@@ -224,6 +224,7 @@ fn invalidate(call: &mut Call, rng: &mut Rng) {
         | Call::Access
         | Call::Status { .. }
         | Call::Report { .. }
+        | Call::Compact { .. }
         | Call::InspectReplica(..)
         | Call::MapOf(_)
         | Call::Holdings(..) => unreachable!("{call:?} is not drawn"),

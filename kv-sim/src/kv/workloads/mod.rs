@@ -12,6 +12,7 @@ mod etcd;
 mod eventual;
 mod features;
 mod feed;
+mod filling;
 mod hot_keys;
 mod index;
 mod invalid_calls;
@@ -46,7 +47,7 @@ use crate::kv::clients::workload::Workload;
 use crate::scenario::Scenario;
 
 /// All workloads, the default first.
-pub(super) const ALL: [&dyn Workload; 71] = [
+pub(super) const ALL: [&dyn Workload; 72] = [
     &single::REGISTER,
     &single::KV,
     &bank::Bank,
@@ -118,6 +119,7 @@ pub(super) const ALL: [&dyn Workload; 71] = [
     &time::Time,
     &redis::Settings,
     &transfer::Transfer::Etcd,
+    &filling::Filling,
 ];
 
 /// The workload of a scenario.

@@ -2,6 +2,7 @@
 
 use kv_types::id::ShardId;
 use kv_types::storage::StorageDamage;
+use kv_types::wire::repair::CorruptRange;
 
 use crate::causes::chain;
 use crate::engine::damage_of;
@@ -80,6 +81,13 @@ pub(super) fn rebuilding(damage: &StorageDamage) -> Finding {
     let advice = "Start the node while the others form a majority of every shard. If they cannot, keep the \
          directory unchanged, and recover its data with 'kv-node salvage'.";
     finding(&damage.file, damage.offset, damage.what.clone(), (meaning, advice))
+}
+
+pub(super) fn lost(CorruptRange { rows, damage }: &CorruptRange) -> Finding {
+    let meaning = "No replica had a copy of this block, so the node has given it up. It serves all other keys.";
+    let advice = "Replace the drive. Restore the keyspace from a backup, or use 'kv-node salvage'.";
+    let what: String = format!("{}; this has cost {rows}", damage.what);
+    finding(&damage.file, damage.offset, what, (meaning, advice))
 }
 
 pub(super) fn log(error: &RecoveryError) -> Finding {

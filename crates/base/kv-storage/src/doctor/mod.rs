@@ -28,6 +28,7 @@ use std::sync::Arc;
 
 use kv_types::cluster::Identity;
 use kv_types::id::{LogId, ShardId};
+use kv_types::machine::Machine;
 use kv_types::storage::StorageDamage;
 
 pub use findings::Finding;
@@ -173,7 +174,11 @@ impl Report {
             return None;
         }
         match ClosedEngine::read(vfs.clone(), TreeOptions::new(owner)) {
-            Ok(closed) => Some(closed.held()),
+            Ok(closed) => {
+                let machines = closed.machines().filter(|machine| !machine.is_refilling());
+                self.findings.extend(machines.flat_map(Machine::lost).map(findings::lost));
+                Some(closed.held())
+            }
             Err(error) => {
                 self.findings.push(findings::tree(error));
                 None

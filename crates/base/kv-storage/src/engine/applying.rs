@@ -74,6 +74,13 @@ impl Engine {
         self.tentative_until = last;
     }
 
+    /// Leaves out the entries of a shard until the node has heard of that, and sends them again.
+    pub(super) fn stall(&mut self, shard: ShardId) {
+        self.interrupted.insert(shard);
+        self.repairs.stalled.insert(shard);
+        self.repairs.is_report_due = true;
+    }
+
     /// Applies entries to a shard. Returns [`StorageReply::Applied`], which leaves out the entries from the one on that
     /// [stalls](super::repair) the shard. Returns [`StorageReply::Interrupted`] or [`StorageReply::Damaged`] if the
     /// engine cannot go on, also if the entries have a format that this program does not know
@@ -88,9 +95,13 @@ impl Engine {
             // The node sent these before it learned of the stall, and will send them again.
             if entries.first().is_some_and(|it| it.id.index > self.applied(shard).index.next()) {
                 entries = &[];
-            } else {
+            } else if !entries.is_empty() {
                 self.interrupted.remove(&shard);
             }
+        }
+        if self.is_evicted(shard) {
+            self.stall(shard);
+            entries = &[];
         }
         let log_bytes = entries.iter().map(|entry| entry.payload.len() as u64 + 64);
         self.unsealed_log_bytes += log_bytes.sum::<u64>();
@@ -103,9 +114,8 @@ impl Engine {
             let state: &mut Shard = self.state.shard_or_new(shard);
             let reclaimable: u64 = state.machine.reclaimable_bytes();
             let is_replayed = |last: &LogIndex| state.machine.applied().index < *last;
-            let is_tentative: bool = shard != ShardId::LOCAL
-                && (self.repairs.affects(state.local_id.0)
-                    || self.tentative_until.get(&shard).is_some_and(is_replayed));
+            let is_tentative: bool = self.repairs.affects(state.local_id.0)
+                || self.tentative_until.get(&shard).is_some_and(is_replayed);
             let place =
                 Place { shard, local_id: state.local_id, page_rows: tree.apply_page_rows() };
             let result: Result<u64, TreeError> = if is_tentative {
@@ -118,16 +128,14 @@ impl Engine {
                     self.unpaid_bytes += bytes;
                     self.garbage.new_bytes += state.machine.reclaimable_bytes() - reclaimable;
                 }
-                Err(error) if shard == ShardId::LOCAL || !self.is_repairable(&error) => {
+                Err(error) if !self.is_repairable(&error) => {
                     return StorageReply::Damaged(self.give_up(error));
                 }
                 Err(error) if !is_tentative => {
                     return StorageReply::Interrupted(self.give_up(error));
                 }
                 Err(_) => {
-                    self.interrupted.insert(shard);
-                    self.repairs.stalled.insert(shard);
-                    self.repairs.is_report_due = true;
+                    self.stall(shard);
                     entries = &[];
                 }
             }
@@ -182,7 +190,8 @@ fn apply_some(
                 .expect("what does not decode is unknown")
                 .into());
         };
-        let view = ShardView { rows: target.rows(), local_id, page_rows_max: page_rows };
+        // The machine itself knows what to do about lost rows.
+        let view = ShardView { rows: target.rows(), local_id, page_rows_max: page_rows, lost: &[] };
         let (batch, mut outcome) = machine.apply_command(&view, entry.id, command)?;
         for write in &batch.writes {
             let key = StoredKey::encode(local_id, &write.key, write.version);

@@ -6,6 +6,9 @@
 //! - The machines have counted enough bytes that were replaced or deleted and have left the retention.
 //! - The disk has become nearly full.
 //! - Scans have skipped many tombstones.
+//! - An operator has asked for it.
+
+use kv_types::storage::{Compaction, StorageReply};
 
 use super::Engine;
 use crate::lsm::{Collection, Threshold, Tree};
@@ -28,6 +31,8 @@ pub(super) struct GarbageWatch {
     tombstone_cost: u64,
     /// True if the disk was nearly full at the last [`Engine::look_at_space`].
     was_short_of_space: bool,
+    /// From an operator's request until its reply: the size of the tables at that time.
+    requested_at_bytes: Option<u64>,
 }
 
 impl Engine {
@@ -50,6 +55,28 @@ impl Engine {
     /// driver that applies without pause must add steps that could wait.
     pub fn is_reclaiming(&self) -> bool {
         self.garbage.wanted.is_some() || self.tree.as_ref().is_some_and(Tree::is_reclaiming)
+    }
+
+    /// Rewrites every table with garbage, as of the present watermarks.
+    pub(super) fn compact(&mut self) {
+        self.garbage.requested_at_bytes = self.tree.as_ref().map(Tree::bytes);
+        self.want(Collection::of(Threshold::Any));
+    }
+
+    /// How the compaction that an operator has asked for has ended, until that is reported.
+    pub(super) fn compaction_result(&self) -> Option<Compaction> {
+        let (tree, bytes_before) = self.tree.as_ref().zip(self.garbage.requested_at_bytes)?;
+        if !self.is_reclaiming() {
+            return Some(Compaction::Done { bytes_before, bytes: tree.bytes() });
+        }
+        let is_flushing: bool = self.garbage.wanted.is_some() || tree.sealed_count() > 0;
+        (self.is_full || !(is_flushing || tree.is_compaction_due())).then_some(Compaction::Blocked)
+    }
+
+    pub(super) fn take_compacted(&mut self) -> Option<StorageReply> {
+        let result: Compaction = self.compaction_result()?;
+        self.garbage.requested_at_bytes = None;
+        Some(StorageReply::Compacted(result))
     }
 
     fn want(&mut self, collection: Collection) {

@@ -45,10 +45,13 @@
 //! is applied or read. From then on the engine answers nothing, changes nothing, and gives the
 //! reason ([`Engine::unknown_version`]); its driver must end the process.
 
+mod abandon;
 mod applying;
+mod eviction;
 mod garbage;
 mod outgoing;
 mod reading;
+mod recovery;
 mod repair;
 mod salvage;
 mod staging;
@@ -74,6 +77,7 @@ use crate::lsm::{
 };
 use crate::mutants::Mutants;
 use crate::vfs::Vfs;
+pub(crate) use abandon::Abandon;
 use garbage::GarbageWatch;
 pub use outgoing::OPEN_MAX;
 use outgoing::Outgoing;
@@ -127,7 +131,7 @@ pub struct Engine {
     /// Replies to send when the active memtable is durable. If there are any, the memtable is to be
     /// sealed soon.
     unsealed_replies: Vec<StorageReply>,
-    /// True if keys were deleted at the opening, so that a seal is due.
+    /// True if keys were deleted at the opening or by an eviction, so that a seal is due.
     has_leftovers: bool,
     /// Bytes applied since the last [`Engine::work`].
     unpaid_bytes: u64,
@@ -171,6 +175,11 @@ impl ClosedEngine {
     pub(crate) fn held(&self) -> BTreeMap<ShardId, Held> {
         self.state.held()
     }
+
+    /// The state machine of each shard.
+    pub(crate) fn machines(&self) -> impl Iterator<Item = &Machine> {
+        self.state.shards.values().map(|shard| &shard.machine)
+    }
 }
 
 impl Engine {
@@ -204,6 +213,7 @@ impl Engine {
         };
         engine.repairs.bytes_max = 2 * options.memtable_bytes;
         engine.find_corruption();
+        engine.stall_evicted();
         Ok(engine)
     }
 
@@ -277,6 +287,21 @@ impl Engine {
             }
             StorageRequest::RepairRange(copy) => {
                 self.take_copy(copy);
+                None
+            }
+            StorageRequest::AbandonRange(range) => {
+                self.abandon_if_due(range);
+                None
+            }
+            StorageRequest::Measure { to, shard } => {
+                Some(StorageReply::Measured { to: *to, size: self.measure(*shard)? })
+            }
+            StorageRequest::EvictIfLarger(size) => {
+                self.evict_if_larger(*size);
+                None
+            }
+            StorageRequest::Compact => {
+                self.compact();
                 None
             }
             StorageRequest::Append(_)

@@ -170,7 +170,7 @@ impl Engine {
     /// corrupt.
     fn pin(&mut self, id: SnapshotId) -> Option<Outgoing> {
         let tree = self.tree.as_ref()?;
-        if self.has_corrupt_blocks(id.shard) {
+        if self.has_corrupt_blocks(id.shard) || self.is_evicted(id.shard) {
             return None;
         }
         if !tree.is_active_empty() {
@@ -234,7 +234,7 @@ impl Engine {
     /// the first key can be read.
     pub(super) fn copy_range(&mut self, range: &RowRange) -> Option<RangeCopy> {
         let tree = self.tree.as_ref().filter(|_| self.damage.is_none())?;
-        let shard: &Shard = self.state.shards.get(&range.shard)?;
+        let shard: &Shard = self.state.shards.get(&range.shard).filter(|it| !it.is_evicted())?;
         let mut watermarks = Watermarks::everywhere(Timestamp::MAX);
         watermarks.follow(shard.local_id.0, &shard.machine);
         let from: Vec<u8> = stored_key(shard.local_id, &range.from);

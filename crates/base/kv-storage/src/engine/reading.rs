@@ -4,6 +4,7 @@
 //! dropped versions. A shard that came in a snapshot cannot be read for the time whose versions the
 //! snapshot left out, either. Such reads are refused, and never answered with leftover versions.
 
+use bytes::Bytes;
 use kv_types::id::{LogIndex, ShardId, Timestamp};
 use kv_types::index::Select;
 use kv_types::machine::{self, LocalShardId, Query, ReadView, StoredKey, StoredPage, decode_value};
@@ -11,6 +12,7 @@ use kv_types::op::{Found, Key, KeyRange, PageLimit, Value};
 use kv_types::read::{Answer, Lookup, Lookups, Newest};
 use kv_types::storage::{Read, ReadError, StorageDamage, StorageReply};
 use kv_types::values::Datum;
+use kv_types::wire::repair::CorruptRange;
 
 use super::{Engine, Shard, damage_of, malformed, no_value};
 use crate::lsm::{self, Prefetch, Tree, TreeError};
@@ -30,18 +32,25 @@ pub(super) struct ShardView<'a> {
     pub(super) rows: &'a lsm::ReadView,
     pub(super) local_id: LocalShardId,
     pub(super) page_rows_max: u32,
+    /// The ranges in which a read fails rather than report that a row is absent.
+    pub(super) lost: &'a [CorruptRange],
 }
 
 impl ReadView for ShardView<'_> {
     type Error = TreeError;
 
     fn newest(&self, key: &Key, at: Timestamp) -> Result<Option<Newest>, TreeError> {
-        let Some((version, value)) = self.rows.get(&StoredKey::prefix(self.local_id, key), at)?
-        else {
-            return Ok(None);
+        let decode = |(version, value): (Timestamp, Bytes)| {
+            decode_value(&value).map(|datum| (version, datum)).map_err(|_| no_value(&value))
         };
-        let value = decode_value(&value).map_err(|_| no_value(&value))?;
-        Ok(Some((version, value)))
+        let found = self.rows.get(&StoredKey::prefix(self.local_id, key), at)?;
+        let newest: Option<Newest> = found.map(decode).transpose()?;
+        if newest.as_ref().is_none_or(|(_, datum)| datum.is_none())
+            && let Some(range) = self.lost.iter().find(|range| range.rows.contains(key))
+        {
+            return Err(TreeError::Lost(range.clone().into()));
+        }
+        Ok(newest)
     }
 
     /// A range without an end ends with the keyspace in which it begins.
@@ -69,7 +78,9 @@ impl ReadView for ShardView<'_> {
         let ((from, to), rows) = (self.bounds(range), limit.rows.max(1) as usize);
         let entries: usize = (rows * ENTRIES_PER_ROW).clamp(ENTRIES_MIN, lsm::PAGE_ENTRIES_MAX);
         let scan = lsm::Scan { from: &from, to: Some(&to), at };
-        decode_page(self.rows.scan_bounded(scan, rows, limit.bytes as usize, entries)?)
+        let page: lsm::Page = self.rows.scan_bounded(scan, rows, limit.bytes as usize, entries)?;
+        self.check_not_lost(&from, page.next.as_ref().unwrap_or(&to))?;
+        decode_page(page)
     }
 
     fn last_page(
@@ -79,13 +90,16 @@ impl ReadView for ShardView<'_> {
         limit: PageLimit,
     ) -> Result<StoredPage, TreeError> {
         let ((from, to), limit) = (self.bounds(range), (limit.rows as usize, limit.bytes as usize));
-        decode_page(self.rows.scan_backward((&from, &to), at, limit)?)
+        let page: lsm::Page = self.rows.scan_backward((&from, &to), at, limit)?;
+        self.check_not_lost(page.next.as_ref().unwrap_or(&from), &to)?;
+        decode_page(page)
     }
 }
 
 impl<'a> ShardView<'a> {
-    fn new(tree: &'a Tree, local_id: LocalShardId) -> Self {
-        Self { rows: tree.current(), local_id, page_rows_max: u32::MAX }
+    /// A view of the rows that are there, whether or not others are lost.
+    pub(super) fn new(tree: &'a Tree, local_id: LocalShardId) -> Self {
+        Self { rows: tree.current(), local_id, page_rows_max: u32::MAX, lost: &[] }
     }
 
     /// A range as keys of the tree.
@@ -108,7 +122,16 @@ impl<'a> ShardView<'a> {
     ) -> Result<StoredPage, TreeError> {
         let scan = lsm::Scan { from, to: Some(to), at };
         let (rows_max, bytes_max) = (limit.rows.max(1) as usize, limit.bytes as usize);
-        decode_page(self.rows.scan(scan, rows_max, bytes_max)?)
+        let page: lsm::Page = self.rows.scan(scan, rows_max, bytes_max)?;
+        self.check_not_lost(from, page.next.as_deref().unwrap_or(to))?;
+        decode_page(page)
+    }
+
+    /// Fails if a page that has covered these keys of the tree may lack rows.
+    fn check_not_lost(&self, from: &[u8], to: &[u8]) -> Result<(), TreeError> {
+        let (from, to): (&[u8], &[u8]) = (&from[size_of::<u32>()..], &to[size_of::<u32>()..]);
+        let range: Option<&CorruptRange> = self.lost.iter().find(|it| it.rows.overlaps(from, to));
+        range.map_or(Ok(()), |range| Err(TreeError::Lost(range.clone().into())))
     }
 
     /// All keys with their newest values.
@@ -192,8 +215,10 @@ impl Engine {
     }
 
     fn read_error(&mut self, shard: ShardId, error: TreeError) -> ReadError {
-        // No other node has the same rows of eventual keyspaces.
-        if shard != ShardId::LOCAL && self.is_repairable(&error) {
+        if let TreeError::Lost(range) = error {
+            return ReadError::Lost(range);
+        }
+        if self.is_repairable(&error) {
             return ReadError::Corrupt(self.corrupt_range(shard, damage_of(error)).into());
         }
         ReadError::Damaged(self.give_up(error))
@@ -225,7 +250,7 @@ impl Engine {
             });
             let result: Option<Lookup> = match readable {
                 Some((shard, key)) => {
-                    let view = ShardView::new(tree, shard.local_id);
+                    let view: ShardView<'_> = self.client_view(tree, shard);
                     match machine::look_up(&view, key, at, &mut bytes_left) {
                         // The other keys are looked up all the same, so that their blocks are read in parallel.
                         Err(TreeError::NotCached(missed)) => {
@@ -233,7 +258,7 @@ impl Engine {
                             continue;
                         }
                         // The key's own read gets the error.
-                        Err(error) if error.damage().is_some() => Some(Lookup::Skipped),
+                        Err(error) if error.is_of_rows() => Some(Lookup::Skipped),
                         result => result?,
                     }
                 }
@@ -266,7 +291,7 @@ impl Engine {
                 continue;
             };
             let answer: Answer = match shard.machine.answer(&view, &read.query, read.timestamp) {
-                Err(error) if error.damage().is_some() => continue,
+                Err(error) if error.is_of_rows() => continue,
                 // Only a transaction needs to know when the rows expire.
                 answer => answer?.split().0,
             };
@@ -290,6 +315,9 @@ impl Engine {
             return Err(ReadError::NotApplied { at_least, applied });
         }
         let shard = self.state.shards.get(&read.shard);
+        if shard.is_some_and(Shard::is_evicted) {
+            return Err(ReadError::NoRoom);
+        }
         let oldest = shard.map_or(Timestamp(0), |shard| shard.oldest(&read.query));
         // A keyspace that was dropped since the node took the read has no newest state either: sweeps take it apart.
         let mut oldest_read: Timestamp = read.query.oldest_read(read.timestamp);
@@ -304,9 +332,20 @@ impl Engine {
         if is_gone && !matches!(read.query, Query::Changes(_)) {
             return Err(ReadError::TooOld { oldest });
         }
-        // A shard that has applied nothing is as empty as a local id that was never used.
-        let unused = LocalShardId(self.state.next_local_id);
-        Ok(ShardView::new(tree, shard.map_or(unused, |shard| shard.local_id)))
+        Ok(match (shard, &read.query) {
+            // A shard that has applied nothing is as empty as a local id that was never used.
+            (None, _) => ShardView::new(tree, LocalShardId(self.state.next_local_id)),
+            (Some(shard), Query::Local(query)) if !query.is_for_client() => {
+                ShardView::new(tree, shard.local_id)
+            }
+            (Some(shard), _) => self.client_view(tree, shard),
+        })
+    }
+
+    fn client_view<'a>(&self, tree: &'a Tree, shard: &'a Shard) -> ShardView<'a> {
+        let view = ShardView::new(tree, shard.local_id);
+        planted!(self.mutants, LostKeyReadsAsAbsent, return view);
+        ShardView { lost: shard.machine.lost(), ..view }
     }
 
     /// A shard's keys with their newest strings, in order, whether they have expired or not.

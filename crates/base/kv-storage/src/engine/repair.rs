@@ -7,11 +7,14 @@
 //! A shard whose next entries need such rows is *stalled*. The other replicas are soon ahead of it, so their rows are
 //! of no use, and it needs a snapshot. That gives the shard a new local id, after which the blocks need none of its
 //! rows.
+//!
+//! If no replica can supply the rows, the node lets the engine [abandon](super::abandon) them.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use kv_types::id::ShardId;
+use kv_types::machine::Machine;
 use kv_types::storage::{StorageDamage, StorageReply};
 use kv_types::wire::repair::{CorruptRange, Corruption, RangeCopy, RowRange};
 use kv_types::wire::snapshot::ChunkContent;
@@ -28,7 +31,7 @@ const VERSION_BYTES: usize = 8;
 /// The repairs under way.
 #[derive(Debug, Default)]
 pub(super) struct Repairs {
-    open: Vec<Repair>,
+    pub(super) open: Vec<Repair>,
     pub(super) stalled: BTreeSet<ShardId>,
     /// What was found since the last report.
     pub(super) found: Vec<StorageDamage>,
@@ -39,21 +42,23 @@ pub(super) struct Repairs {
     /// The most bytes of blocks to replace, because their rows stay in memory for a while.
     pub(super) bytes_max: u64,
     /// The periodic checks since the last finding.
-    check_count: u64,
+    pub(super) check_count: u64,
 }
 
 #[derive(Debug)]
-struct Repair {
-    blocks: CorruptBlocks,
+pub(super) struct Repair {
+    pub(super) blocks: CorruptBlocks,
     /// For each local id whose rows are not all there, the stored key with which the next page begins.
-    missing: BTreeMap<u32, Vec<u8>>,
-    rows: Rows,
+    pub(super) missing: BTreeMap<u32, Vec<u8>>,
+    pub(super) rows: Rows,
+    /// True if the tombstones that would replace the blocks do not fit into memory.
+    pub(super) hides_too_much: bool,
     /// Once nothing is missing: the number of the seal whose flush lets the rows be used.
     seal: Option<u64>,
 }
 
 impl Repair {
-    fn range(&self, shard: ShardId, local_id: u32) -> CorruptRange {
+    pub(super) fn range(&self, shard: ShardId, local_id: u32) -> CorruptRange {
         let id: [u8; LOCAL_ID_BYTES] = local_id.to_be_bytes();
         let without_id = |key: &[u8]| key.strip_prefix(&id).map(Bytes::copy_from_slice);
         let from: &[u8] = self.missing.get(&local_id).unwrap_or_else(|| self.blocks.bounds.start());
@@ -81,6 +86,7 @@ impl Repairs {
 
     fn is_extensive(&self) -> bool {
         self.open.iter().map(|repair| repair.blocks.bytes()).sum::<u64>() > self.bytes_max
+            || self.open.iter().any(|repair| repair.hides_too_much)
     }
 }
 
@@ -97,17 +103,25 @@ impl Engine {
         }
         repairs.found.extend(found);
         for blocks in corrupt {
-            let known: Option<Repair> =
-                before.extract_if(.., |it| it.blocks.is_same(&blocks)).next();
-            repairs.open.push(known.unwrap_or_else(|| {
+            if let Some(at) = before.iter().position(|it| it.blocks.is_same(&blocks)) {
+                repairs.open.push(Repair { blocks, ..before.swap_remove(at) });
+                continue;
+            }
+            repairs.open.push({
                 // The meta group has no rows.
                 let shards = self.state.shards.iter().filter(|(id, _)| **id != ShardId::META);
                 let shards = shards.map(|(_, shard)| shard.local_id.0);
                 let ids = shards.chain(self.staged.values().map(|staged| staged.local_id.0));
                 let first = |id: u32| blocks.bounds.start().clone().max(id.to_be_bytes().into());
                 let missing = ids.filter(|id| blocks.may_hold(*id)).map(|id| (id, first(id)));
-                Repair { missing: missing.collect(), blocks, rows: Rows::new(), seal: None }
-            }));
+                Repair {
+                    missing: missing.collect(),
+                    blocks,
+                    rows: Rows::new(),
+                    hides_too_much: false,
+                    seal: None,
+                }
+            });
         }
     }
 
@@ -121,7 +135,8 @@ impl Engine {
             tree.retry_corrupt_blocks();
         }
         self.find_corruption();
-        self.repairs.is_report_due |= !self.repairs.open.is_empty();
+        let has_new_losses: bool = !self.lost_for_good().eq(&self.repairs.reported.lost);
+        self.repairs.is_report_due |= !self.repairs.open.is_empty() || has_new_losses;
     }
 
     /// Returns true if an error comes from corrupt blocks, whose repair has then begun.
@@ -216,7 +231,7 @@ impl Engine {
         self.replace_complete_blocks();
         // The node must hear of a stall even if it is over, or it would not repeat the entries.
         let (state, repairs) = (&self.state, &mut self.repairs);
-        let is_affected = |shard: &Shard| repairs.affects(shard.local_id.0);
+        let is_affected = |it: &Shard| it.is_evicted() || repairs.affects(it.local_id.0);
         let is_over = |id: &&ShardId| !state.shards.get(id).is_some_and(is_affected);
         let over: Vec<ShardId> = repairs.stalled.iter().filter(is_over).copied().collect();
         repairs.stalled.retain(|id| !over.contains(id) || !repairs.reported.stalled.contains(id));
@@ -231,7 +246,7 @@ impl Engine {
     }
 
     /// The rows of a deleted local id are not needed. The flush before the replacement makes the deletion durable.
-    fn forget_deleted_ids(&mut self) {
+    pub(super) fn forget_deleted_ids(&mut self) {
         let is_in_use = |id: u32| {
             self.state.shards.values().any(|shard| shard.local_id.0 == id)
                 || self.staged.values().any(|staged| staged.local_id.0 == id)
@@ -244,7 +259,7 @@ impl Engine {
         }
     }
 
-    fn replace_complete_blocks(&mut self) {
+    pub(super) fn replace_complete_blocks(&mut self) {
         let Some(tree) = &mut self.tree else { return };
         let flush_count: u64 = self.seal_count - self.sealed.len() as u64;
         let is_durable = |repair: &mut Repair| repair.seal.is_some_and(|seal| seal <= flush_count);
@@ -253,6 +268,11 @@ impl Engine {
             // A snapshot of an earlier state may need versions that the copy no longer had.
             self.outgoing.retain(|open| !blocks.may_hold(open.local_id.0));
         }
+    }
+
+    fn lost_for_good(&self) -> impl Iterator<Item = &CorruptRange> {
+        let machines = self.state.shards.values().map(|shard| &shard.machine);
+        machines.filter(|machine| !machine.is_refilling()).flat_map(Machine::lost)
     }
 
     fn corruption(&self) -> Corruption {
@@ -265,6 +285,7 @@ impl Engine {
         Corruption {
             found: Vec::new(),
             ranges,
+            lost: self.lost_for_good().cloned().collect(),
             stalled: self.repairs.stalled.iter().copied().collect(),
             is_extensive: self.repairs.is_extensive(),
             is_unrepaired: !self.repairs.open.is_empty(),

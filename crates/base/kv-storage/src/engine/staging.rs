@@ -290,6 +290,7 @@ impl Engine {
         self.state.shards.insert(id.shard, shard);
         self.state.removed.remove(&id.shard);
         self.tentative_until.remove(&id.shard);
+        self.repairs.is_report_due |= self.repairs.stalled.contains(&id.shard);
         self.unsealed_replies.push(StorageReply::SnapshotInstalled { id, state });
         None
     }
@@ -307,6 +308,7 @@ impl Engine {
             self.delete_keys(old.local_id);
         }
         self.state.removed.insert(shard);
+        self.repairs.is_report_due |= self.repairs.stalled.contains(&shard);
         self.unsealed_replies.push(StorageReply::ShardRemoved { shard });
         None
     }

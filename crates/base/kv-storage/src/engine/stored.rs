@@ -36,7 +36,8 @@ pub(super) struct Shard {
     pub(super) installed: LogId,
     /// Below this the shard cannot be read, whatever its watermark: the snapshot that brought the
     /// state here left something older out. Zero if it did not, or none did. It is this replica's
-    /// alone, so that a read can be refused here that another replica answers.
+    /// alone, so that a read can be refused here that another replica answers. The highest timestamp
+    /// marks a shard that was [evicted](super::eviction).
     pub(super) readable_from: Timestamp,
 }
 

@@ -24,6 +24,7 @@ impl Engine {
             && self.tree.as_ref().is_some_and(|tree| {
                 self.untold.is_some()
                     || self.repairs.is_report_due
+                    || self.compaction_result().is_some()
                     || self.is_seal_due(tree)
                     || tree.sealed_count() > 0
                     || tree.is_compaction_due()
@@ -78,6 +79,7 @@ impl Engine {
         replies.extend(self.step()?);
         if self.damage.is_none() {
             replies.extend(self.advance_repairs());
+            replies.extend(self.take_compacted());
         }
         Ok(replies)
     }

@@ -59,8 +59,8 @@ pub(crate) fn check(vfs: &dyn Vfs, incarnation: Incarnation) -> io::Result<LogCh
     Ok(check)
 }
 
-/// The end of the log that no later batch confirms as durable, as a file and a range in it. Corruption there looks like
-/// a torn write, so fault injection must leave it alone.
+/// The end of the log that no later batch confirms as durable, as a file and a range in it. Without stamps, corruption
+/// there looks like a torn write, so fault injection must leave it alone.
 #[must_use]
 pub fn unconfirmed_tail(vfs: &dyn Vfs, incarnation: Incarnation) -> Option<(String, Range<u64>)> {
     let found: Scan = scan(vfs, tolerant(incarnation)).ok()?;

@@ -85,7 +85,7 @@ pub enum RecoveryError {
     },
     /// A newer or older program wrote the log. *Nothing was changed.*
     #[error(
-        "{file} has a batch of format version {version} at byte {position}; this binary supports version \
+        "{file} has a batch of format version {version} at byte {position}; this binary supports up to version \
          {FORMAT_VERSION}: start the node with the release that wrote the log"
     )]
     UnknownVersion {
@@ -143,7 +143,7 @@ impl Damage {
 #[derive(Debug, thiserror::Error)]
 pub enum DamageKind {
     /// The bytes are not those that were written. *Nothing was changed.*
-    #[error("the bytes there are not those that were durable, up to offset {durable} of the log")]
+    #[error("the bytes there are not those that were written, near offset {durable} of the log")]
     Corrupt {
         /// The highest durable stream offset that the log states, as far as known.
         durable: u64,

@@ -7,7 +7,7 @@
 //! batch                                        record
 //! size  field                                  size  field
 //!    4  magic "KVWB"                              4  length of the content
-//!    4  format version, 7                         1  type
+//!    4  format version, 7 or 8                    1  type
 //!    4  length, header and padding included       3  zero
 //!    4  count of records                          4  group, 0 if the record is of all groups
 //!    8  incarnation of the directory  \ file      4  crc32c of the 12 bytes before it,
@@ -25,6 +25,8 @@
 //! another segment or another node's directory is as damaged as one with a flipped bit. The header
 //! keeps its layout in every version: a batch of an unknown version can be told from damage.
 //!
+//! Version 8 adds [stamps](super::stamps), which count for the length, and has up to 71 bytes of padding.
+//!
 //! The content of a record is an enum of versions in the encoding of [`kv_types::codec`]. The rest
 //! depends on the type:
 //!
@@ -33,13 +35,19 @@
 //! - 3, *trim*: the [`Trim`] of each group whose floor rises, or that begins anew.
 //! - 4, *copy*: a [`GroupCopy`], entries that an older segment holds.
 
+use std::borrow::Cow;
+
 use kv_types::codec::{self, CodecError};
 use kv_types::id::{Incarnation, LogId, ShardId};
 use kv_types::storage::{Entry, GroupWrite, HardState};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-pub(super) const FORMAT_VERSION: u32 = 7;
+use super::stamps;
+
+/// The version with stamps, and the one before it.
+pub(super) const FORMAT_VERSION: u32 = 8;
+pub(super) const UNSTAMPED_VERSION: u32 = 7;
 pub(super) const BATCH_HEADER_BYTES: usize = 64;
 const RECORD_HEADER_BYTES: usize = 16;
 /// Batches start and end at multiples of it.
@@ -150,6 +158,10 @@ pub(super) struct BatchBuilder {
     end: usize,
     /// Starts of the records in `bytes`.
     records: Vec<usize>,
+    /// True if the batch is to have stamps.
+    pub(super) wants_stamps: bool,
+    /// The sealed batch with its stamps.
+    stamped: Vec<u8>,
 }
 
 impl BatchBuilder {
@@ -196,9 +208,10 @@ impl BatchBuilder {
         self.records.is_empty()
     }
 
-    /// Size of the batch, padding included.
-    pub(super) fn size(&self) -> usize {
-        self.bytes.len().next_multiple_of(ALIGNMENT)
+    /// The most bytes that the sealed batch takes at any place.
+    pub(super) fn size_max(&self) -> usize {
+        let content_bytes: usize = self.end.next_multiple_of(ALIGNMENT);
+        if self.wants_stamps { stamps::size_max(content_bytes) } else { content_bytes }
     }
 
     /// Size of the largest record's content.
@@ -213,11 +226,19 @@ impl BatchBuilder {
     pub(super) fn seal(&mut self, info: &BatchInfo) -> &[u8] {
         self.bytes.truncate(self.end);
         self.seal_records(info);
-        self.bytes.resize(self.size(), 0);
-        let length = u32::try_from(self.bytes.len()).expect("the log bounds a batch");
+        // Only a batch without stamps can end where the next one cannot have any.
+        let is_stamped: bool = self.wants_stamps && stamps::can_begin_at(info.position);
+        let aligned: usize = self.end.next_multiple_of(ALIGNMENT);
+        let (version, (content_bytes, size)) = if is_stamped {
+            (FORMAT_VERSION, stamps::sizes(info.position, aligned))
+        } else {
+            (UNSTAMPED_VERSION, (aligned, aligned))
+        };
+        self.bytes.resize(content_bytes, 0);
+        let length = u32::try_from(size).expect("the log bounds a batch");
         let header = &mut self.bytes[..BATCH_HEADER_BYTES];
         header[..4].copy_from_slice(&MAGIC);
-        header[4..8].copy_from_slice(&FORMAT_VERSION.to_le_bytes());
+        header[4..8].copy_from_slice(&version.to_le_bytes());
         header[8..12].copy_from_slice(&length.to_le_bytes());
         header[12..16].copy_from_slice(&(self.records.len() as u32).to_le_bytes());
         header[16..32].copy_from_slice(&info.file.to_bytes());
@@ -227,7 +248,11 @@ impl BatchBuilder {
         header[56..60].copy_from_slice(&info.life.to_le_bytes());
         let crc = batch_crc(&self.bytes);
         self.bytes[BATCH_CRC_AT..BATCH_HEADER_BYTES].copy_from_slice(&crc.to_le_bytes());
-        &self.bytes
+        if !is_stamped {
+            return &self.bytes;
+        }
+        stamps::add(&self.bytes, info.position, &mut self.stamped);
+        &self.stamped
     }
 
     fn seal_records(&mut self, info: &BatchInfo) {
@@ -266,13 +291,16 @@ pub(super) enum NotABatch {
 }
 
 /// A batch whose checksum, file and position are right.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct Batch<'a> {
     /// Properties from its header.
     pub(super) info: BatchInfo,
     /// Number of records according to the header.
     pub(super) record_count: u32,
-    bytes: &'a [u8],
+    /// Its size in the file.
+    size: usize,
+    /// Without stamps.
+    bytes: Cow<'a, [u8]>,
 }
 
 impl<'a> Batch<'a> {
@@ -287,12 +315,20 @@ impl<'a> Batch<'a> {
         let fits = length >= BATCH_HEADER_BYTES
             && length.is_multiple_of(ALIGNMENT)
             && length <= bytes.len();
-        if !here || !fits || batch_crc(&bytes[..length]) != u32_at(header, BATCH_CRC_AT) {
+        if !here || !fits {
             return Err(NotABatch::Damaged);
         }
-        match u32_at(header, 4) {
-            FORMAT_VERSION => {}
-            version => return Err(NotABatch::UnknownVersion(version)),
+        let version: u32 = u32_at(header, 4);
+        let content: Cow<'_, [u8]> = match version {
+            FORMAT_VERSION => stamps::strip(&bytes[..length], position).into(),
+            _ => bytes[..length].into(),
+        };
+        if content.len() < BATCH_HEADER_BYTES || batch_crc(&content) != u32_at(header, BATCH_CRC_AT)
+        {
+            return Err(NotABatch::Damaged);
+        }
+        if !matches!(version, FORMAT_VERSION | UNSTAMPED_VERSION) {
+            return Err(NotABatch::UnknownVersion(version));
         }
         let info = BatchInfo {
             file,
@@ -301,7 +337,19 @@ impl<'a> Batch<'a> {
             durable: u64_at(header, 48),
             life: u32_at(header, 56),
         };
-        Ok(Self { info, record_count: u32_at(header, 12), bytes: &bytes[..length] })
+        Ok(Self { info, record_count: u32_at(header, 12), size: length, bytes: content })
+    }
+
+    /// Returns true if bytes that [`Batch::parse`] has rejected were once a whole batch at `offset` in the stream.
+    pub(super) fn was_whole(bytes: &[u8], file: FileId, position: u64, offset: u64) -> bool {
+        let Some(header) = bytes.first_chunk::<BATCH_HEADER_BYTES>() else { return false };
+        // Any one field may be the corrupt one. An old batch of a recycled file differs in two.
+        let fields = [(16, file.incarnation.0), (24, file.segment), (32, position), (40, offset)];
+        let wrong_count = fields.iter().filter(|(at, value)| u64_at(header, *at) != *value).count();
+        wrong_count <= 1
+            && u32_at(header, 4) != UNSTAMPED_VERSION
+            && stamps::can_begin_at(position)
+            && !stamps::may_be_torn(bytes, position, u32_at(header, 8) as usize)
     }
 
     /// The file of a whole batch of another file, in any version, that stands at `position`.
@@ -315,7 +363,7 @@ impl<'a> Batch<'a> {
 
     /// Its size in bytes.
     pub(super) fn size(&self) -> usize {
-        self.bytes.len()
+        self.size
     }
 
     /// Takes the records apart, in order.
@@ -338,7 +386,8 @@ impl<'a> Batch<'a> {
             at += RECORD_HEADER_BYTES + content.len();
         }
         let padding = self.bytes.get(at..).unwrap_or_default();
-        match padding.len() < ALIGNMENT && padding.iter().all(|byte| *byte == 0) {
+        let is_stamped: bool = self.size > self.bytes.len();
+        match (is_stamped || padding.len() < ALIGNMENT) && padding.iter().all(|byte| *byte == 0) {
             true => Ok(records),
             false => Err(RecordError::Damaged),
         }

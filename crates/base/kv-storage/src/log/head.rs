@@ -70,8 +70,8 @@ impl Log {
             self.groups.iter().filter(blank).map(|(shard, group)| group.mark(*shard)).collect();
         self.start_builder.start();
         self.start_builder.push_start(&marks);
-        let start_size = self.start_builder.size() as u64;
-        let spare = self.take_spare(start_size + size, urgency)?;
+        self.start_builder.wants_stamps = self.stamping.is_on();
+        let spare = self.take_spare(self.start_builder.size_max() as u64 + size, urgency)?;
         let number = self.head.as_ref().map_or(FIRST_SEGMENT, |head| head.number + 1);
         let head = match self.write_start(&spare, number) {
             Ok(head) => head,
@@ -84,7 +84,7 @@ impl Log {
             false => self.usage.segments_created += 1,
             true => self.usage.segments_reused += 1,
         }
-        self.note_batch(start_size);
+        self.note_batch(head.position);
         // The start of a segment states everything before it.
         self.owes_idle_batch = false;
         if let Some(Head { number, position: end, size, .. }) = self.head.replace(head) {

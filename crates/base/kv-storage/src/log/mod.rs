@@ -48,10 +48,9 @@
 //! - Damage above it is a torn tail. Everything from there on is discarded, whole later batches
 //!   included.
 //!
-//! One window is left. No later batch confirms the last batch of the stream, so damage to just that
-//! one looks like a torn tail (one disk alone cannot tell; replicas can). [`IDLE_BATCH_AFTER`]
-//! bounds the window in time: after it a driver calls [`Log::write_idle_batch`], which writes a
-//! confirmation.
+//! No later batch confirms the last batch of the stream. Its [`stamps`] tell whether it was written whole, unless the
+//! damage has hit one of them as well. [`IDLE_BATCH_AFTER`] bounds that window in time: after it a driver calls
+//! [`Log::write_idle_batch`], which writes a confirmation.
 //!
 //! # Discarded batches stay discarded
 //!
@@ -74,6 +73,7 @@ mod replay;
 mod room;
 mod scrub;
 mod segment;
+mod stamps;
 #[cfg(test)]
 mod tests;
 
@@ -99,6 +99,7 @@ pub(crate) use recovery::{LogOptions, Scan};
 use scrub::ScrubPosition;
 pub use segment::SEGMENT_BYTES;
 use segment::{Segment, Spares};
+pub(crate) use stamps::Stamping;
 
 use crate::vfs::{DirLock, Vfs};
 
@@ -175,6 +176,7 @@ pub struct Log {
     offset: u64,
     /// Above that of every batch from before this opening.
     life: u32,
+    stamping: Stamping,
     builder: BatchBuilder,
     /// Builder for the start of a segment, which is written while `builder` holds another batch.
     start_builder: BatchBuilder,
@@ -256,6 +258,7 @@ impl Log {
             spares: Spares::default(),
             offset: found.offset,
             life: found.next_life,
+            stamping: Stamping::default(),
             builder: BatchBuilder::default(),
             start_builder: BatchBuilder::default(),
             groups: std::mem::take(&mut found.held.states),
@@ -370,6 +373,11 @@ impl Log {
         self.offset
     }
 
+    /// The switch for stamps, which are off at first.
+    pub(crate) fn stamping(&self) -> Stamping {
+        self.stamping.clone()
+    }
+
     /// Counters since the log was opened.
     pub fn counters(&self) -> LogCounters {
         self.counters
@@ -439,6 +447,7 @@ impl Log {
     fn write_batch(&mut self, urgency: Urgency) -> Result<(), LogError> {
         self.guarded(|log| {
             log.settle_names()?;
+            log.builder.wants_stamps = log.stamping.is_on();
             let size = log.check_size()?;
             if urgency == Urgency::Ordinary {
                 log.hold_reserve()?;
@@ -461,11 +470,11 @@ impl Log {
         if !self.fits(size, urgency) {
             self.begin_segment(size, urgency)?;
         }
-        self.write_built(size)
+        self.write_built()
     }
 
     fn check_size(&self) -> Result<u64, LogError> {
-        let batch_bytes = self.builder.size();
+        let batch_bytes = self.builder.size_max();
         let record_bytes = self.builder.content_bytes_max();
         match batch_bytes > BATCH_BYTES_MAX || record_bytes > DECODED_BYTES_MAX {
             true => Err(LogError::TooLarge { batch_bytes, record_bytes }),
@@ -473,7 +482,7 @@ impl Log {
         }
     }
 
-    fn write_built(&mut self, size: u64) -> Result<(), LogError> {
+    fn write_built(&mut self) -> Result<(), LogError> {
         let head = self.head.as_mut().expect("a log that is open has a head");
         let file = FileId { incarnation: self.options.incarnation, segment: head.number };
         let bytes = self.builder.seal(&BatchInfo {
@@ -483,6 +492,7 @@ impl Log {
             durable: self.offset,
             life: self.life,
         });
+        let size = bytes.len() as u64;
         // Without room it may be there in part or as a whole, on the disk or only in the page cache.
         // The next batch overwrites it from its header on, and is not taken for written before.
         let written = head

@@ -237,6 +237,14 @@ impl Scanner {
                 Err(NotABatch::UnknownVersion(version)) => {
                     return Err(self.unknown_version(self.segment, position, version));
                 }
+                Err(NotABatch::Damaged)
+                    if is_last
+                        && Batch::was_whole(rest, file, position, self.found.offset)
+                        && Batch::other_file(rest, file, position).is_none()
+                        && !planted!(self.mutants, CorruptTailCalledTorn) =>
+                {
+                    return Err(self.corrupt(self.segment, position, self.found.offset).into());
+                }
                 Ok(_) | Err(NotABatch::Damaged) => {
                     // A recycled file shows batches of the segments that it was before.
                     let other = Batch::other_file(rest, file, position);

@@ -7,6 +7,7 @@ mod damage;
 mod faults;
 mod recycling;
 mod space;
+mod stamps;
 
 use std::assert_matches;
 

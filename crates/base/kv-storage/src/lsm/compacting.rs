@@ -130,6 +130,13 @@ impl Tree {
         self.clean_from.iter().filter(move |id| !is_held(*id)).map(|(id, _)| *id)
     }
 
+    /// About the bytes that the tables have of a local id.
+    pub(crate) fn bytes_of(&self, local_id: u32) -> u64 {
+        let (from, to) = (local_id.to_be_bytes(), (local_id + 1).to_be_bytes());
+        let tables = self.view.version.tables().map(|(_, table)| table);
+        tables.map(|table| table.bytes_before(&to) - table.bytes_before(&from)).sum()
+    }
+
     /// Makes the following compaction steps merge all tables into one run without garbage.
     pub fn request_full_compaction(&mut self) {
         self.schedule.merge_all();

@@ -41,6 +41,7 @@ impl Disk {
         match error {
             TreeError::Write(_) | TreeError::Poisoned => {}
             TreeError::Corruption(_)
+            | TreeError::Lost(_)
             | TreeError::UnknownVersion(_)
             | TreeError::Read { .. }
             | TreeError::NotCached(_)

@@ -4,6 +4,7 @@ use std::io;
 
 use kv_types::machine::UnknownFormat;
 use kv_types::storage::StorageDamage;
+use kv_types::wire::repair::CorruptRange;
 
 use super::prefetch::Prefetch;
 
@@ -40,6 +41,9 @@ pub enum TreeError {
     /// Stored bytes are damaged, or a file is missing or cut. *Nothing was changed.*
     #[error("the LSM tree is corrupt")]
     Corruption(#[from] Corruption),
+    /// A read needs rows that corruption has destroyed earlier. *Nothing was changed.*
+    #[error(transparent)]
+    Lost(Box<CorruptRange>),
     /// A later version of the program wrote the tree, or a part of it. *Nothing was changed; the
     /// node must stop.*
     #[error("the LSM tree was written by a later version")]
@@ -73,10 +77,17 @@ impl TreeError {
     pub fn is_retryable(&self) -> bool {
         match self {
             Self::Read { .. } | Self::NotCached(_) | Self::NoSpace(_) => true,
-            Self::Corruption(_) | Self::UnknownVersion(_) | Self::Write(_) | Self::Poisoned => {
-                false
-            }
+            Self::Corruption(_)
+            | Self::Lost(_)
+            | Self::UnknownVersion(_)
+            | Self::Write(_)
+            | Self::Poisoned => false,
         }
+    }
+
+    /// Returns true if the error concerns only the rows that were read.
+    pub(crate) fn is_of_rows(&self) -> bool {
+        matches!(self, Self::Corruption(_) | Self::Read { .. } | Self::Lost(_))
     }
 
     /// What is damaged, if stored bytes are wrong or cannot be read.

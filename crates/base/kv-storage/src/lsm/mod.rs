@@ -64,7 +64,6 @@ mod options;
 mod prefetch;
 pub(crate) mod repair;
 mod retention;
-pub(crate) mod salvage;
 mod scrub;
 mod stats;
 mod table;

@@ -11,9 +11,11 @@
 //!
 //! The copy must be at least as new as the table, and at most as new as the tree. It lacks what its own watermarks have
 //! released, so the blocks must not be replaced before the tree's durable watermarks are as high.
+//!
+//! Without any copy, the blocks get only tombstones, over every version that they may have hidden.
 
 use std::collections::BTreeMap;
-use std::ops::RangeInclusive;
+use std::ops::{ControlFlow, RangeInclusive};
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -25,6 +27,7 @@ use super::bloom;
 use super::error::TreeError;
 use super::key::{VERSION_BYTES, is_tombstone, local_id_of, prefix_of, seek_key, version_of};
 use super::retention::is_of_feed;
+pub(crate) use super::table::Cause;
 use super::table::{Reader, Run, RunCursor, Table};
 use super::tree::Tree;
 
@@ -42,6 +45,7 @@ pub(crate) struct CorruptBlocks {
     /// All of their keys lie within these.
     pub(crate) bounds: RangeInclusive<Vec<u8>>,
     pub(crate) damage: StorageDamage,
+    pub(crate) cause: Cause,
 }
 
 impl CorruptBlocks {
@@ -95,17 +99,63 @@ impl Tree {
         let tables = self.view.version.tables().map(|(_, table)| table);
         for table in tables.filter(|table| table.is_damaged()) {
             found.extend(table.survey());
-            all.extend(table.corrupt_blocks().into_iter().map(|(blocks, damage)| CorruptBlocks {
-                table: Arc::clone(table),
-                bounds: table.bounds(&blocks),
-                blocks,
-                damage,
+            all.extend(table.corrupt_blocks().into_iter().map(|(blocks, damage, cause)| {
+                CorruptBlocks {
+                    table: Arc::clone(table),
+                    bounds: table.bounds(&blocks),
+                    blocks,
+                    damage,
+                    cause,
+                }
             }));
         }
         if !found.is_empty() || (all.is_empty() && self.is_compaction_blocked) {
             self.resume_compaction_if(all.is_empty());
         }
         (found, all)
+    }
+
+    /// Reads every block, so that [`Tree::find_corruption`] finds all of it.
+    pub(crate) fn read_all_blocks(&self) {
+        self.view.version.tables().for_each(|(_, table)| table.read_all_blocks());
+    }
+
+    /// Returns whether compaction waits for a corrupt block.
+    pub(crate) fn is_compaction_blocked(&self) -> bool {
+        self.is_compaction_blocked
+    }
+
+    /// The tombstones that take the place of corrupt blocks from `from` on and below `to`; none if they exceed
+    /// `bytes_max`.
+    ///
+    /// # Errors
+    /// [`TreeError`], if older runs cannot be read there either. *Nothing was changed.*
+    pub(crate) fn tombstones_for(
+        &self,
+        corrupt: &CorruptBlocks,
+        bounds: (&[u8], &[u8]),
+        bytes_max: u64,
+    ) -> Result<Option<Rows>, TreeError> {
+        let (mut tombstones, mut bytes): (Rows, u64) = Default::default();
+        planted!(self.disk.options.mutants, LossUncoversOldVersions, return Ok(Some(tombstones)));
+        // An intact copy in the cache would keep the reads below from failing, and is gone after a restart.
+        if !planted!(self.disk.options.mutants, LossTrustsCache) {
+            self.view.cache.blocks.clear();
+        }
+        let older: Vec<Run> = self.runs_below(&corrupt.table);
+        let visited = visit_rows_below(corrupt, &older, bounds, |key, value| {
+            let (prefix, version): (&[u8], u64) = (prefix_of(key), version_of(key));
+            // A merge under way may have brought a row of a newer run down there, which must stay visible.
+            if !is_tombstone(value)
+                && let Some(tombstone) = corrupt.key_above(prefix, version)
+                && self.view.get(prefix, Timestamp(version_of(&tombstone))).is_err()
+            {
+                bytes += tombstone.len() as u64;
+                tombstones.insert(tombstone, encode_value(None));
+            }
+            if bytes > bytes_max { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+        })?;
+        Ok(visited.is_continue().then_some(tombstones))
     }
 
     /// Tries corrupt blocks again, because an I/O error may pass.
@@ -205,22 +255,38 @@ fn rows_below(
     older: &[Run],
     copy: &Copy<'_>,
 ) -> Result<BTreeMap<Vec<u8>, Row>, TreeError> {
+    let mut below: BTreeMap<Vec<u8>, Row> = BTreeMap::new();
+    _ = visit_rows_below(corrupt, older, (copy.from, copy.to), |key, value| {
+        let row = || (key.to_vec(), Bytes::copy_from_slice(value));
+        below.entry(prefix_of(key).to_vec()).or_insert_with(row);
+        ControlFlow::Continue(())
+    })?;
+    Ok(below)
+}
+
+/// Visits the newest version in each older run of the keys that the blocks may have held, the newest run first.
+fn visit_rows_below(
+    corrupt: &CorruptBlocks,
+    older: &[Run],
+    (from, to): (&[u8], &[u8]),
+    mut visit: impl FnMut(&[u8], &[u8]) -> ControlFlow<()>,
+) -> Result<ControlFlow<()>, TreeError> {
     let last: &[u8] = corrupt.bounds.end();
     let own: Run = Arc::new(vec![Arc::clone(&corrupt.table)]);
     let behind: Vec<u8> = [last, &[0]].concat();
-    let mut below: BTreeMap<Vec<u8>, Row> = BTreeMap::new();
-    for (run, from) in
-        [(&own, &behind[..])].into_iter().chain(older.iter().map(|it| (it, copy.from)))
-    {
+    for (run, from) in [(&own, &behind[..])].into_iter().chain(older.iter().map(|it| (it, from))) {
         let mut cursor = RunCursor::seek(Arc::clone(run), Reader::streaming(), from)?;
-        while !cursor.is_at_end() && cursor.key() < copy.to && prefix_of(cursor.key()) <= last {
+        let mut previous: Vec<u8> = Vec::new();
+        while !cursor.is_at_end() && cursor.key() < to && prefix_of(cursor.key()) <= last {
             let prefix: &[u8] = prefix_of(cursor.key());
-            if corrupt.table.may_contain(bloom::hash(prefix)) && !below.contains_key(prefix) {
-                let row: Row = (cursor.key().to_vec(), Bytes::copy_from_slice(cursor.value()));
-                below.insert(prefix.to_vec(), row);
+            if prefix != previous && corrupt.table.may_contain(bloom::hash(prefix)) {
+                previous = prefix.to_vec();
+                if visit(cursor.key(), cursor.value()).is_break() {
+                    return Ok(ControlFlow::Break(()));
+                }
             }
             cursor.advance()?;
         }
     }
-    Ok(below)
+    Ok(ControlFlow::Continue(()))
 }

@@ -15,6 +15,7 @@ mod tests;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use bytes::Buf as _;
 use kv_types::access::{Access, AccessView};
 use kv_types::cluster::ClusterMap;
 use kv_types::cluster_time::ClusterTime;
@@ -28,6 +29,7 @@ use kv_types::read::{Answer, LocalAnswer, Run};
 use kv_types::storage::{Entry, Outcome, Read, StorageDamage, StorageReply};
 use kv_types::txn::{Decision, TxnOutcome};
 use kv_types::values::{Done, Output, Script};
+use kv_types::wire::repair::RowRange;
 use kv_types::wire::{ClientReply, ClientRequest, MapView, Refusal};
 
 use crate::engine::{Engine, damage_of};
@@ -43,9 +45,8 @@ pub enum Loss {
     Log(String),
     /// The last writes of a shard cannot be applied.
     Writes(ShardId, StorageDamage),
-    /// Some rows of a shard from one key to another; none stands for the shard's end. Either may be of an internal
-    /// keyspace.
-    Rows(ShardId, Option<Key>, Option<Key>),
+    /// Some rows in a range.
+    Rows(RowRange),
     /// A key whose newest value is lost, or a part of that.
     Key(Key),
 }
@@ -79,6 +80,9 @@ fn furthest(stores: &[Store]) -> BTreeMap<ShardId, usize> {
     let mut best: BTreeMap<ShardId, (LogIndex, usize)> = BTreeMap::new();
     for (number, store) in stores.iter().enumerate() {
         for (shard, applied) in store.engine.all_applied() {
+            if store.engine.is_evicted(shard) {
+                continue;
+            }
             let known = best.entry(shard).or_default();
             *known = (applied.index, number).max(*known);
         }
@@ -134,7 +138,7 @@ impl Salvage {
             settled_counts: [0; 2],
         };
         this.settle_transactions()?;
-        this.drop_corrupt_blocks()?;
+        this.accept_losses()?;
         Ok(this)
     }
 
@@ -160,7 +164,7 @@ impl Salvage {
     }
 
     /// Comes last, because an apply would take a lost key for one that does not exist.
-    fn drop_corrupt_blocks(&mut self) -> Result<(), StorageDamage> {
+    fn accept_losses(&mut self) -> Result<(), StorageDamage> {
         for (number, store) in self.stores.iter_mut().enumerate() {
             let is_source = |shard: &ShardId| self.sources.get(shard) == Some(&number);
             if !self.sources.keys().any(is_source) {
@@ -169,15 +173,16 @@ impl Salvage {
             let matters =
                 |loss: &Loss| !matches!(loss, Loss::Writes(shard, _) if !is_source(shard));
             self.losses.extend(store.losses.drain(..).filter(matters));
-            let lost =
-                store.engine.drop_corrupt_blocks(&store.vfs, store.options).map_err(damage_of)?;
-            let ranges = lost.ranges.into_iter().filter(|(shard, ..)| is_source(shard));
-            self.losses.extend(ranges.map(|(shard, first, last)| Loss::Rows(shard, first, last)));
-            let keys = lost
-                .keys
-                .into_iter()
-                .filter(|(shard, key)| is_source(shard) && key.keyspace.is_of_clients());
-            self.losses.extend(keys.map(|(_, key)| Loss::Key(key)));
+            let ranges = store.engine.accept_losses(&mut store.lost_keys).map_err(damage_of)?;
+            let ranges = ranges.into_iter().filter(|range| is_source(&range.rows.shard));
+            self.losses.extend(ranges.map(|range| Loss::Rows(range.rows)));
+            for (shard, mut key) in store.lost_keys.drain(..) {
+                if is_source(&shard) && key.keyspace.is_of_clients() {
+                    // The row of an eventual key begins with the number of its shard.
+                    key.bytes.advance(if shard == ShardId::LOCAL { size_of::<u16>() } else { 0 });
+                    self.losses.push(Loss::Key(key));
+                }
+            }
         }
         Ok(())
     }

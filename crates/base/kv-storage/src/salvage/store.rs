@@ -1,15 +1,15 @@
 //! One log and tree of a salvaged directory, brought as far as their corruption allows.
 
 use std::collections::BTreeMap;
-use std::slice;
 use std::sync::Arc;
 
-use kv_types::id::{Incarnation, LogIndex, ShardId};
-use kv_types::storage::{Entry, StorageDamage, StorageReply};
+use kv_types::id::{Incarnation, ShardId};
+use kv_types::op::Key;
+use kv_types::storage::StorageDamage;
 
 use super::Loss;
 use crate::causes::chain;
-use crate::engine::{ClosedEngine, Engine, damage_of};
+use crate::engine::{Abandon, ClosedEngine, Engine, damage_of};
 use crate::log;
 use crate::lsm::{TreeError, TreeOptions};
 use crate::mutants::Mutants;
@@ -20,8 +20,8 @@ use crate::vfs::Vfs;
 #[derive(Debug)]
 pub(super) struct Store {
     pub(super) engine: Engine,
-    pub(super) vfs: Arc<dyn Vfs>,
-    pub(super) options: TreeOptions,
+    /// The keys whose newest versions were in corrupt blocks, as far as their names are known.
+    pub(super) lost_keys: Vec<(ShardId, Key)>,
     /// The entries that could not be read or applied.
     pub(super) losses: Vec<Loss>,
 }
@@ -34,53 +34,26 @@ impl Store {
         let log = log::check(&*vfs, incarnation).map_err(unreadable)?;
         let losses: Vec<Loss> =
             log.errors.iter().take(1).map(|error| Loss::Log(chain(error))).collect();
-        let mut store = Self { engine: open_engine(&vfs, options)?, vfs, options, losses };
+        let engine = ClosedEngine::read(vfs, options).and_then(Engine::open_closed);
+        let mut store = Self { engine: engine.map_err(damage_of)?, lost_keys: Vec::new(), losses };
+        store.engine.abandon_all(Abandon::OnCopy, &mut store.lost_keys).map_err(damage_of)?;
         let held = store.engine.held();
         for (shard, group) in log.groups {
+            if store.engine.is_evicted(shard) {
+                continue;
+            }
             let own = held.get(&shard).map(|held| (shard, *held)).into_iter().collect();
             match recovered::join(BTreeMap::from([(shard, group)]), &own, Mutants::NONE) {
                 Ok(mut joined) => {
                     let group = joined.groups.remove(&shard).filter(|group| !group.is_removed);
-                    store.replay(shard, &group.unwrap_or_default().entries)?;
+                    let entries = (shard, &group.unwrap_or_default().entries[..]);
+                    let result =
+                        store.engine.replay(entries, Abandon::OnCopy, &mut store.lost_keys);
+                    store.losses.extend(result.err().map(|damage| Loss::Writes(shard, damage)));
                 }
                 Err(damage) => store.losses.push(Loss::Writes(shard, damage)),
             }
         }
         Ok(store)
     }
-
-    /// Applies the entries of a shard up to the first one that needs a corrupt block. To go on without that block would
-    /// compute wrong values.
-    fn replay(&mut self, shard: ShardId, entries: &[Entry]) -> Result<(), StorageDamage> {
-        if let Err((index, damage)) = self.apply(shard, entries) {
-            // The entry may be half applied, and the engine has given up.
-            self.engine = open_engine(&self.vfs, self.options)?;
-            let before: usize = entries.partition_point(|entry| entry.id.index < index);
-            self.apply(shard, &entries[..before]).map_err(|(_, damage)| damage)?;
-            self.losses.push(Loss::Writes(shard, damage));
-        }
-        // So that a failure in another shard does not take this one back.
-        self.engine.flush().map(drop).map_err(damage_of)
-    }
-
-    fn apply(
-        &mut self,
-        shard: ShardId,
-        entries: &[Entry],
-    ) -> Result<(), (LogIndex, StorageDamage)> {
-        let applied: LogIndex = self.engine.applied(shard).index;
-        for entry in entries.iter().filter(|entry| entry.id.index > applied) {
-            match self.engine.apply(shard, slice::from_ref(entry)) {
-                StorageReply::Damaged(damage) | StorageReply::Interrupted(damage) => {
-                    return Err((entry.id.index, damage));
-                }
-                _ => self.engine.check_not_stalled(shard).map_err(|it| (entry.id.index, it))?,
-            }
-        }
-        Ok(())
-    }
-}
-
-fn open_engine(vfs: &Arc<dyn Vfs>, options: TreeOptions) -> Result<Engine, StorageDamage> {
-    ClosedEngine::read(Arc::clone(vfs), options).and_then(Engine::open_closed).map_err(damage_of)
 }

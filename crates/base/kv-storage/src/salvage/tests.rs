@@ -56,22 +56,19 @@ fn newest_table(disk: &SimDisk) -> (String, u64) {
 /// The keys that are left, each of which must have its newest value, and whether any loss is reported.
 fn salvaged(disk: SimDisk) -> (usize, bool) {
     let mut store = Store::open(Arc::new(disk), Incarnation(OWNER)).unwrap();
-    let lost = store.engine.drop_corrupt_blocks(&store.vfs, store.options).unwrap();
+    let lost = store.engine.accept_losses(&mut store.lost_keys).unwrap();
     let strings = store.engine.scan(SHARD).unwrap();
     for number in 0..KEY_COUNT {
         let found =
             strings.iter().find(|(other, _)| *other == key(number)).map(|(_, found)| &found.value);
         let expected = (number % 3 != 0).then(|| Value::string(format!("new{number:100}")));
-        let is_reported = lost.ranges.iter().any(|(_, first, last)| {
-            first.as_ref().is_none_or(|first| *first <= key(number))
-                && last.as_ref().is_none_or(|last| key(number) <= *last)
-        });
+        let is_reported = lost.iter().any(|range| range.rows.contains(&key(number)));
         assert!(
             found == expected.as_ref() || (found.is_none() && is_reported),
             "{number}: {found:?}"
         );
     }
-    (strings.len(), !lost.ranges.is_empty())
+    (strings.len(), !lost.is_empty())
 }
 
 #[test]

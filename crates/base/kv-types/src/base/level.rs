@@ -32,6 +32,14 @@ impl FormatLevel {
     pub const KEYSPACE_REPLACEMENT: Self = Self(5);
     /// The level from which a string that is replaced counts as freed, like one that is deleted.
     pub const COUNTS_REPLACED_STRINGS: Self = Self(5);
+    /// The level from which the default keyspace can have a retention period of its own.
+    pub const DEFAULT_RETENTION: Self = Self(5);
+    /// The level from which a store can give up corrupt rows, and record their ranges.
+    pub const LOST_RANGES: Self = Self(5);
+    /// The level from which a full disk can give up the rows of a replica that is behind.
+    pub const EVICTION: Self = Self(5);
+    /// The level from which each sector of a WAL batch has a stamp.
+    pub const STAMPED_BATCHES: Self = Self(5);
 }
 
 impl fmt::Display for FormatLevel {

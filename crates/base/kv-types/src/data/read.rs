@@ -134,6 +134,9 @@ pub enum Inspection {
     /// A read of the etcd API (`Bytes`, an encoded `Result` of its reply and [`etcd::Failure`]). At
     /// [`Timestamp::MAX`] it reads the current state. Since protocol 12.
     Etcd(etcd::Read),
+    /// The bytes of the old versions that the shard keeps of a keyspace, and the keyspace's own retention period in
+    /// milliseconds, or zero (`Ints`). Since protocol 13.
+    Retention(KeyspaceId),
 }
 
 impl Inspection {
@@ -148,9 +151,10 @@ impl Inspection {
     /// The keys on which the answer depends.
     pub fn keys(&self) -> KeyRange {
         match self {
-            Self::KeyCount(id) | Self::KeyAt(id, _) | Self::ChangedKeys(id, _) => {
-                KeyRange::from(..).within(*id)
-            }
+            Self::KeyCount(id)
+            | Self::Retention(id)
+            | Self::KeyAt(id, _)
+            | Self::ChangedKeys(id, _) => KeyRange::from(..).within(*id),
             Self::StringCount(range) | Self::ReplicaTime(range) | Self::ReplicaPage(range, _) => {
                 range.clone()
             }

@@ -15,7 +15,7 @@ use crate::codec::{self, CodecError};
 use crate::group::Configuration;
 use crate::id::{Address, Incarnation, KeyspaceId, NodeId, RequestId, ShardId, Timestamp};
 use crate::index::Schema;
-use crate::keyspace::{Catalog, KeyspaceChange};
+use crate::keyspace::{Catalog, DEFAULT_NAME, KeyspaceChange};
 use crate::level::FormatLevel;
 use crate::op::WriteOp;
 use crate::oracle::Raise;
@@ -245,6 +245,11 @@ impl Command {
             Self::Update { op: WriteOp::Etcd { write, .. }, .. } => write.op.level(),
             Self::ChangeKeyspace { change: KeyspaceChange::Replace(..), .. } => {
                 FormatLevel::KEYSPACE_REPLACEMENT
+            }
+            Self::ChangeKeyspace { change: KeyspaceChange::Alter(name, _), .. }
+                if name == DEFAULT_NAME =>
+            {
+                FormatLevel::DEFAULT_RETENTION
             }
             Self::Noop
             | Self::Write { .. }

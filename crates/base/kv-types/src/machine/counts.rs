@@ -128,7 +128,9 @@ impl Machine {
         at: Timestamp,
     ) -> Result<Option<u64>, V::Error> {
         let counts: &KeyCounts = &self.ledger.counts;
-        if counts.uncounted.is_some() || at < counts.complete_from {
+        // Nobody knows how many keys a lost range had, and a put there counts its key again.
+        let is_exact: bool = counts.uncounted.is_none() && self.ledger.lost.count == 0;
+        if !is_exact || at < counts.complete_from {
             return Ok(None);
         }
         let Some(expired) = self.expired_count(view, keyspace, at)? else { return Ok(None) };

@@ -32,6 +32,10 @@ impl Machine {
             Inspection::KeyCount(keyspace) => {
                 Ok(self.key_count(view, *keyspace, at)?.map_or(Output::None, Output::from))
             }
+            Inspection::Retention(keyspace) => {
+                let ms: u64 = self.ledger.retention_ms(*keyspace).unwrap_or(0);
+                Ok(Output::Ints([self.retained_bytes(*keyspace), ms].map(u64::cast_signed).into()))
+            }
             Inspection::KeyAt(_, rank) => {
                 let rows: u32 = u32::try_from(*rank).map_or(u32::MAX, |it| it.saturating_add(1));
                 let limit: PageLimit = PageLimit { rows, ..PageLimit::MAX }.clamped();

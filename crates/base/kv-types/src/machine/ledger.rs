@@ -15,10 +15,11 @@ use super::counts::KeyCounts;
 use super::derived::Derived;
 use super::etcd::Etcd;
 use super::gaps::Gaps;
+use super::lost::Lost;
 use crate::access::Access;
 use crate::cluster_time::TimeRecord;
 use crate::id::{KeyspaceId, Timestamp};
-use crate::keyspace::{Catalog, HOLD_MS, Hold, Setting, Usage};
+use crate::keyspace::{Catalog, HOLD_MS, Hold, Usage};
 use crate::zones::Zones;
 
 /// The longest time for which a large result waits for its client, who may have gone for good. A
@@ -76,6 +77,9 @@ pub(super) struct Ledger {
     /// The state of the etcd API, another part of its own.
     #[serde(skip)]
     pub(super) etcd: Etcd,
+    /// The ranges that corruption has destroyed, another part of their own.
+    #[serde(skip)]
+    pub(super) lost: Lost,
     /// The expired keys that this replica has removed since it was opened.
     #[serde(skip)]
     pub(super) expired: Tally,
@@ -114,6 +118,6 @@ impl Ledger {
     pub(super) fn retention_ms(&self, keyspace: KeyspaceId) -> Option<u64> {
         let of_feed: Option<u64> =
             self.derived.feed_in(keyspace).map(|state| state.feed.retention_ms);
-        of_feed.or_else(|| self.catalog.get(keyspace)?.setting(Setting::RetentionMs))
+        of_feed.or_else(|| self.catalog.retention_ms(keyspace))
     }
 }

@@ -39,10 +39,12 @@ mod indexes;
 mod inspect;
 mod ledger;
 pub(crate) mod local;
+mod lost;
 mod meta;
 mod old_rules;
 mod query;
 mod quota;
+mod recovery;
 mod requests;
 mod retention;
 mod select;
@@ -65,7 +67,7 @@ pub use derived::Derived;
 pub use etcd::EtcdSummary;
 pub use gaps::Gaps;
 pub use ledger::Tally;
-pub use local::{LocalCommand, LocalOutcome, LocalQuery, LocalSummary};
+pub use local::{LocalCommand, LocalOutcome, LocalQuery, LocalSummary, RefillStep};
 pub use query::{Query, answer, look_up};
 pub use quota::FEED_BYTES_MAX;
 pub use retention::Summary;
@@ -101,6 +103,7 @@ use crate::zones::Zones;
 use digest::Digest;
 use ledger::Ledger;
 use local::Local;
+use lost::Lost;
 use sessions::Session;
 use writer::{Source, Writer};
 
@@ -165,13 +168,15 @@ enum StoredPart<S, P, D, L> {
     Gaps(Gaps),
     /// The state of the etcd API, once it was activated. This part follows `Ledger`.
     Etcd(Box<etcd::Etcd>),
+    /// The ranges that corruption has destroyed, once there was one, from level 5 on. This part follows `Ledger`.
+    Lost(Box<Lost>),
 }
 
 /// The input of the hash for a small entry.
 const HASHED_BYTES_USUAL: usize = 1_024;
 
 /// Number of the last variant of [`StoredPart`] in its encoding.
-const LAST_PART: u8 = 13;
+const LAST_PART: u8 = 14;
 
 impl Machine {
     /// The machine before the first entry.
@@ -210,6 +215,9 @@ impl Machine {
             .chain(self.ledger.etcd.is_used().then(|| Part::Etcd(self.ledger.etcd.clone().into())))
             .chain(self.ledger.zones.clone().map(Part::Zones))
             .chain(self.local.clone().map(Part::Local))
+            .chain(
+                (self.ledger.lost.count > 0).then(|| Part::Lost(self.ledger.lost.clone().into())),
+            )
             .chain(self.derived().map(Part::Derived))
             .chain(self.ledger.access.clone().map(Part::Access))
             .chain(
@@ -259,6 +267,7 @@ impl Machine {
                 Part::Time(stored) => ledger.time = Some(stored),
                 Part::Gaps(stored) => ledger.gaps = stored,
                 Part::Etcd(stored) => ledger.etcd = *stored,
+                Part::Lost(stored) => ledger.lost = *stored,
                 Part::Access(stored) => ledger.access = Some(stored),
                 Part::KeyCounts(stored, uncounted) => {
                     (ledger.counts.stored, ledger.counts.uncounted) = (stored, uncounted);
@@ -462,8 +471,9 @@ impl Machine {
             // No other node has this log, so there is no hash to compare, and no old version to read.
             Command::Local(command) => {
                 self.watermark = Timestamp(id.index.0);
+                let local: &mut Local = self.local.get_or_insert_default();
                 let (batch, outcome) =
-                    self.local.get_or_insert_default().apply(view, self.watermark, *command)?;
+                    local.apply((view, &mut self.ledger.lost), self.watermark, *command)?;
                 return Ok((batch, outcome.map_or(Outcome::None, |it| Outcome::Local(it.into()))));
             }
             Command::Configuration(configuration) => {

@@ -64,7 +64,8 @@ impl Machine {
     /// The accounts for the node; none at the first level.
     pub fn summary(&self) -> Option<Summary> {
         if let Some(local) = &self.local {
-            return Some(Summary { local: Some(local.summary().into()), ..Summary::default() });
+            let local = LocalSummary { refill: self.ledger.lost.next_step(), ..local.summary() };
+            return Some(Summary { local: Some(local.into()), ..Summary::default() });
         }
         if !self.level.has_ledger() {
             return None;
@@ -185,6 +186,13 @@ impl Machine {
         self.local.as_ref().map_or(self.ledger.reclaimable, |local| local.freed_bytes)
     }
 
+    /// About the bytes of a keyspace that were removed or replaced, and that the retention still keeps.
+    pub(super) fn retained_bytes(&self, keyspace: KeyspaceId) -> u64 {
+        let Some(Freed { older, newer }) = self.ledger.freed.get(&keyspace) else { return 0 };
+        let kept = [older, newer].into_iter().filter(|(_, at)| *at > self.kept_from(keyspace));
+        kept.map(|(bytes, _)| bytes % UNCOUNTED_BYTES).sum()
+    }
+
     /// Assumes that any amount was replaced while that was not counted. The watermarks then move past it, even on an
     /// idle shard, and the store looks for it.
     pub(super) fn free_uncounted(&mut self) {
@@ -228,6 +236,7 @@ impl Machine {
         dropped.extend(usage.keys().filter(is_gone).map(|id| (*id, Bytes::new())));
         usage.retain(|id, _| catalog.get(*id).is_some());
         counts.stored.retain(|id, _| *id == KeyspaceId::DEFAULT || catalog.get(*id).is_some());
+        self.ledger.lost.forget_purged(&catalog);
         self.ledger.catalog = catalog;
     }
 }

@@ -124,8 +124,11 @@ impl<V: ReadView> Writer<'_, V> {
             let is_indexed = derived.over(&key).next().is_some() && !planted!(SweepLeavesIndexRow);
             let has_feed =
                 derived.feeds.contains_key(&key.keyspace) && !planted!(SweepWithoutChange);
-            match string_bytes.filter(|_| !is_indexed && !has_feed) {
+            // The row may belong to a lost value, which a put has replaced since.
+            let may_be_stale = writer.ledger.lost.covers(&key);
+            match string_bytes.filter(|_| !is_indexed && !has_feed && !may_be_stale) {
                 _ if !goes_on => {}
+                _ if may_be_stale && writer.batch.writes.iter().any(|it| it.key == key) => {}
                 Some(bytes) => {
                     writer.remove_string(key, due, bytes);
                     rows = rows.saturating_sub(if planted!(SweepUnbounded) { 0 } else { 2 });

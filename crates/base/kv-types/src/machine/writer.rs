@@ -10,6 +10,7 @@ use super::counts::end_of;
 use super::derived::{Change, Progress, Span};
 use super::etcd;
 use super::ledger::Ledger;
+use super::lost::lost_key;
 use super::view::{ReadView, VersionedWrite, WriteBatch, with_rows};
 use crate::codec;
 use crate::feed::Operation;
@@ -21,8 +22,8 @@ use crate::op::{Found, Key, KeyRange, PageLimit, Value, WriteOp, WriteResult};
 use crate::revision::{self, Header};
 use crate::txn::TxnWrite;
 use crate::values::{
-    Datum, Done, Kind, Lifetime, Moment, Output, Saved, Script, Slot, Subtree, ValueError,
-    WORK_MAX, node_key,
+    Datum, Done, ErrorKind, Kind, Lifetime, Moment, Output, Saved, Script, Slot, Subtree,
+    ValueError, WORK_MAX, node_key,
 };
 
 /// An allowance for what a row takes in a store beside its key and value.
@@ -94,6 +95,11 @@ impl<'a, V: ReadView> Writer<'a, V> {
     pub(super) fn execute(&mut self, op: WriteOp, moment: Moment) -> Result<WriteResult, V::Error> {
         let version = self.commit_ts;
         let done = |result| WriteResult::Done(Box::new(Done { moment: Some(moment), result }));
+        if !matches!(op, WriteOp::Etcd { .. })
+            && self.needs_lost_value(op.key(), matches!(op, WriteOp::Put { .. }))?
+        {
+            return Ok(done(Err(lost_key())));
+        }
         let result = match op {
             WriteOp::Put { key, value: Value::String(value) } => {
                 self.write(key, moment, |slot, _| {
@@ -141,6 +147,10 @@ impl<'a, V: ReadView> Writer<'a, V> {
     /// fails only if its client is faulty; the key then stays as it is.
     pub(super) fn commit(&mut self, key: Key, write: TxnWrite) -> Result<(), V::Error> {
         let script: Option<Script> = (key != write.key).then(|| write.script().unwrap_or_default());
+        // The key stays lost, so no read shows that it lacks this write.
+        if self.needs_lost_value(&key, script.is_none() && write.value.is_some())? {
+            return Ok(());
+        }
         let first = script.as_ref().and_then(|script| script.steps.first());
         let first = first.filter(|_| !planted!(ScriptAtCommitTime));
         let moment: Moment = first.map_or_else(|| self.commit_ts.into(), |(moment, _)| *moment);
@@ -171,12 +181,16 @@ impl<'a, V: ReadView> Writer<'a, V> {
         );
         // The newest version is read even if its value does not matter: versions of a key must grow.
         let (version, old) = self.view.newest(&key, Timestamp::MAX)?.unwrap_or_default();
-        assert!(version < self.commit_ts, "a commit timestamp exceeds the key's newest version");
+        // The tombstone that stands for a lost version has a made-up one.
+        let is_in_order: bool = version < self.commit_ts || self.ledger.lost.covers(&key);
+        assert!(is_in_order, "a commit timestamp exceeds the key's newest version");
+        let may_lack_nodes: Option<Key> =
+            (!self.ledger.lost.ranges.is_empty()).then(|| key.clone());
         let before = old.as_ref().map(Before::of);
         let indexed: Option<Option<Datum>> =
             self.ledger.derived.over(&key).next().map(|_| old.clone());
         let has_feed: bool = self.ledger.derived.feeds.contains_key(&key.keyspace);
-        with_rows(self.view, Timestamp::MAX, |fetch| {
+        let result = with_rows(self.view, Timestamp::MAX, |fetch| {
             let mut slot = Slot::open((key.keyspace, old), fetch, moment, self.work_left)?;
             slot.chunks_strings = self.level.chunks_strings();
             if has_feed {
@@ -213,7 +227,14 @@ impl<'a, V: ReadView> Writer<'a, V> {
                 self.store(key, before, saved);
             }
             result
-        })
+        })?;
+        if let (Err(ValueError { kind: ErrorKind::Broken, .. }), Some(key)) =
+            (&result, may_lack_nodes)
+        {
+            self.lose_collection(key);
+            return Ok(Err(lost_key()));
+        }
+        Ok(result)
     }
 
     /// Applies the settings of a named keyspace.

@@ -202,7 +202,8 @@ impl Findings {
     fn data(&mut self, Status { node, damage, .. }: &Status, report: &Report) {
         if let Some(damage) = damage {
             let advice = "Check the drive. The node rebuilds each shard for which the other replicas form a \
-                          majority. For any other shard, stop the nodes and use 'kv-node salvage'.";
+                          majority. Otherwise, stop the nodes, and use 'kv-node recover' on an intact one, or \
+                          'kv-node salvage'.";
             let text = format!("{node} has corrupt data: {damage}");
             self.add((Warning, Topic::Damage), &[*node], text, advice);
         }
@@ -217,7 +218,17 @@ impl Findings {
             let advice = "Check the drive. The node repairs the keys as soon as a replica with an intact copy is \
                           reachable. If there is none, stop the node and use 'kv-node salvage', or restore a backup.";
             self.add((Critical, Topic::Damage), &[*node], text, advice);
-        } else if report.corruption_count > 0 {
+        }
+        if let Some(first) = report.lost.first() {
+            let mut text: String = format!("{node} has lost keys that had no other copy: {first}");
+            if report.lost.len() > 1 {
+                text += &format!(" (and {} more ranges)", report.lost.len() - 1);
+            }
+            let advice = "Replace the drive. All other keys are served, but scans and backups of the range fail. \
+                          Restore the keyspace from a backup, or stop the node and use 'kv-node salvage'.";
+            self.add((Critical, Topic::Damage), &[*node], text, advice);
+        }
+        if report.corruption_count > 0 && report.corrupt.is_empty() && report.lost.is_empty() {
             let text = format!("{node} has repaired corruption on its disk since it started");
             self.add(
                 (Warning, Topic::Damage),

@@ -13,6 +13,7 @@ use super::kinds::Ending;
 use crate::cluster_time::TimeHealth;
 use crate::id::{Address, NodeId, ShardId};
 use crate::index::{Build, Index, SchemaView};
+use crate::storage::Compaction;
 use crate::zones::Zones;
 
 /// The number of whole seconds that count as the present.
@@ -58,6 +59,12 @@ pub struct Report {
     /// The keys that the node cannot read and that no replica has supplied yet, each with the corrupt file.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub corrupt: Vec<String>,
+    /// The ranges in which the node has lost keys for good, each with the file that was corrupt.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub lost: Vec<String>,
+    /// The last compaction that an operator has asked for.
+    #[serde(skip_serializing_if = "is_default")]
+    pub compaction: Option<Compaction>,
     /// The shards that the node cannot apply, because their next writes need such keys.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub stalled: Vec<ShardId>,

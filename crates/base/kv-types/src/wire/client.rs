@@ -520,6 +520,9 @@ pub enum AdminRequest {
         /// Whether to proceed even if that timestamp is far ahead of the clocks.
         force: bool,
     },
+    /// Makes the node that is asked rewrite every SSTable with garbage. The response comes at once, and the node's
+    /// report says when that is done. Requires protocol version 13.
+    Compact,
 }
 
 impl AdminRequest {
@@ -535,7 +538,9 @@ impl AdminRequest {
             | Self::StepTime
             | Self::AdvanceTime { .. }
             | Self::SetReplicas { .. } => true,
-            Self::TransferLeader { .. } | Self::Plan { .. } | Self::Join { .. } => false,
+            Self::TransferLeader { .. } | Self::Plan { .. } | Self::Join { .. } | Self::Compact => {
+                false
+            }
         }
     }
 }

@@ -10,10 +10,15 @@ use serde::{Deserialize, Serialize};
 
 use super::snapshot::{SnapshotChunk, SnapshotId};
 use crate::base::damage::StorageDamage;
-use crate::id::{KeyspaceId, LogId, ShardId};
+use crate::id::{KeyspaceId, LogId, LogIndex, ShardId};
+use crate::keyspace::Catalog;
+use crate::machine::{LocalShardId, StoredKey};
+use crate::op::Key;
 
 /// The most bytes of a key that a message shows.
 const SHOWN_BYTES_MAX: usize = 64;
+/// The row of a cell begins with the number of its shard, which is below this.
+const BEHIND_ALL_CELLS: [u8; 2] = [0xff; 2];
 
 /// Rows of one shard. The bounds are stored keys without their local id, or beginnings of such keys.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -27,29 +32,114 @@ pub struct RowRange {
 }
 
 impl RowRange {
-    /// Returns whether any version of a key may be in the range. `key` is stored, without local id and version.
-    pub fn may_have_key(&self, key: &[u8]) -> bool {
-        let is_reached: bool = *key >= self.from[..] || self.from.starts_with(key);
-        is_reached && self.last.as_ref().is_none_or(|last| *key <= last[..])
+    /// The range of one row.
+    pub(crate) fn of_row(shard: ShardId, row: &Key) -> Self {
+        let stored: Bytes = stored(row);
+        Self { shard, from: stored.clone(), last: Some(stored) }
+    }
+
+    /// Returns whether any version of a row may be in the range.
+    pub fn contains(&self, row: &Key) -> bool {
+        self.overlaps_rows(row, row)
+    }
+
+    /// The same for any row from `first` to `last`.
+    pub(crate) fn overlaps_rows(&self, first: &Key, last: &Key) -> bool {
+        self.overlaps(&stored(first), &[&stored(last)[..], &[0]].concat())
+    }
+
+    /// Returns whether the range may have a row from `from` on and below `to`. These are stored keys without local id
+    /// and version.
+    pub fn overlaps(&self, from: &[u8], to: &[u8]) -> bool {
+        let is_reached: bool = *to > self.from[..] || self.from.starts_with(from);
+        is_reached && self.last.as_ref().is_none_or(|last| *from <= last[..])
+    }
+
+    /// The keyspace of all of its rows, if they have the same one.
+    pub(crate) fn keyspace(&self) -> Option<KeyspaceId> {
+        let first: KeyspaceId = keyspace_of(&self.from)?;
+        (keyspace_of(self.last.as_ref()?) == Some(first)).then_some(first)
+    }
+
+    /// Returns whether the range may have rows of a keyspace.
+    pub(crate) fn overlaps_keyspace(&self, id: KeyspaceId) -> bool {
+        self.overlaps(&id.0.to_be_bytes(), &(id.0 + 1).to_be_bytes())
+    }
+
+    /// The part with the cells of an eventual keyspace, if there is any.
+    pub(crate) fn cells_of(&self, id: KeyspaceId) -> Option<Self> {
+        let first: Bytes = Bytes::copy_from_slice(&id.0.to_be_bytes());
+        let end: Bytes = [&first[..], &BEHIND_ALL_CELLS].concat().into();
+        let from: Bytes = first.max(self.from.clone());
+        let last: Bytes = self.last.iter().cloned().fold(end, Bytes::min);
+        (from <= last).then_some(Self { shard: self.shard, from, last: Some(last) })
+    }
+
+    /// The range in words, with the names of its keyspaces.
+    pub fn describe(&self, catalog: &Catalog) -> String {
+        let from: String = self.show(&self.from, catalog).unwrap_or_else(|| "the first key".into());
+        let last: Option<String> = self.last.as_ref().and_then(|last| self.show(last, catalog));
+        let last: String = last.unwrap_or_else(|| "the last key".into());
+        let place: String = match self.shard {
+            ShardId::LOCAL => "the node's eventual keyspaces".into(),
+            shard => format!("{shard}"),
+        };
+        if from == last {
+            format!("{from} of {place}")
+        } else {
+            format!("the keys of {place} from {from} to {last}")
+        }
+    }
+
+    fn show(&self, bound: &[u8], catalog: &Catalog) -> Option<String> {
+        let id: KeyspaceId = keyspace_of(bound)?;
+        let name: String = match catalog.get(id.owner()) {
+            Some(keyspace) => format!(" in keyspace {}", keyspace.name),
+            None if id.owner() == KeyspaceId::DEFAULT => String::new(),
+            None => format!(" in keyspace number {}", id.owner().0),
+        };
+        let is_eventual: bool = self.shard == ShardId::LOCAL;
+        Some(if id.is_of_clients() {
+            let escaped: &[u8] = &bound[size_of::<u32>()..];
+            let skipped: usize = if is_eventual { BEHIND_ALL_CELLS.len() } else { 0 };
+            let key: Vec<u8> = unescaped(escaped).skip(skipped).collect();
+            if is_eventual && escaped == BEHIND_ALL_CELLS {
+                format!("the last key{name}")
+            } else {
+                format!("'{}'{name}", key[..key.len().min(SHOWN_BYTES_MAX)].escape_ascii())
+            }
+        } else if id.is_of_index() {
+            "the entries of an index".into()
+        } else if id.is_of_feed() {
+            "the events of a change feed".into()
+        } else if id.owner() != id && !is_eventual {
+            format!("the elements of collections{name}")
+        } else {
+            "the internal records".into()
+        })
     }
 }
 
 impl fmt::Display for RowRange {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let from: String = show(&self.from).unwrap_or_else(|| "its first key".into());
-        let last: String =
-            self.last.as_deref().and_then(show).unwrap_or_else(|| "its last key".into());
-        write!(f, "the keys of {} from {from} to {last}", self.shard)
+        f.write_str(&self.describe(&Catalog::default()))
     }
 }
 
-fn show(bound: &[u8]) -> Option<String> {
-    let (keyspace, rest) = bound.split_first_chunk::<4>()?;
-    let end: usize = rest.array_windows().position(|pair| *pair == [0, 0]).unwrap_or(rest.len());
-    let key = rest[..end.min(SHOWN_BYTES_MAX)].escape_ascii();
-    Some(match KeyspaceId(u32::from_be_bytes(*keyspace)) {
-        KeyspaceId::DEFAULT => format!("'{key}'"),
-        KeyspaceId(number) => format!("'{key}' (keyspace {number})"),
+/// A row as it is stored, without local id and version.
+fn stored(row: &Key) -> Bytes {
+    Bytes::from(StoredKey::prefix(LocalShardId(0), row)).slice(size_of::<u32>()..)
+}
+
+fn keyspace_of(bound: &[u8]) -> Option<KeyspaceId> {
+    bound.first_chunk().map(|id| KeyspaceId(u32::from_be_bytes(*id)))
+}
+
+/// The bytes of a key whose stored form begins like this. It has 0xff behind each zero, and ends at any other zero.
+fn unescaped(mut escaped: &[u8]) -> impl Iterator<Item = u8> {
+    core::iter::from_fn(move || {
+        let byte: u8 = *escaped.split_off_first()?;
+        (byte != 0 || escaped.split_off_first() == Some(&0xff)).then_some(byte)
     })
 }
 
@@ -63,6 +153,13 @@ pub struct CorruptRange {
     pub damage: StorageDamage,
 }
 
+impl CorruptRange {
+    /// Like its [`Display`](fmt::Display), with the names of the keyspaces.
+    pub fn describe(&self, catalog: &Catalog) -> String {
+        format!("{}; this affects {}", self.damage, self.rows.describe(catalog))
+    }
+}
+
 /// The corruption in the SSTables of a store. The store goes on with everything else.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Corruption {
@@ -70,7 +167,9 @@ pub struct Corruption {
     pub found: Vec<StorageDamage>,
     /// All rows that must come from other replicas.
     pub ranges: Vec<CorruptRange>,
-    /// The shards that apply nothing, because their next entries need such rows.
+    /// The ranges that were given up, and that no other node can fill.
+    pub lost: Vec<CorruptRange>,
+    /// The shards that apply nothing, because their next entries need such rows, or because they were evicted.
     pub stalled: Vec<ShardId>,
     /// True if the rows would not fit into memory, so that only a rebuild of the whole store helps.
     pub is_extensive: bool,
@@ -96,7 +195,18 @@ impl RangeCopy {
     }
 }
 
-/// Messages of a node with corrupt rows, and the answers. Protocol 13 introduced them.
+/// The disk space that a replica takes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ShardSize {
+    /// The shard.
+    pub shard: ShardId,
+    /// The last entry that the replica has applied.
+    pub applied: LogIndex,
+    /// Its share of the SSTables, with garbage.
+    pub bytes: u64,
+}
+
+/// Messages of a node with corrupt rows or a full disk, and the answers. Protocol 13 introduced them.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum RepairMessage {
     /// Asks any replica for rows. One that cannot read them does not answer.
@@ -105,6 +215,10 @@ pub enum RepairMessage {
     Copy(RangeCopy),
     /// Asks the leader for a snapshot, although the sender's log is complete. It is repeated until one is installed.
     WantSnapshot(ShardId),
+    /// Asks the leader for the size of its replica, because the sender's disk is too full to catch up.
+    AskSize(ShardId),
+    /// The answer.
+    Size(ShardSize),
 }
 
 impl RepairMessage {

@@ -35,6 +35,9 @@ pub(crate) struct Observer {
     pub(super) has_sound_clocks: bool,
     pub(super) has_full_disks: bool,
     has_rot: bool,
+    /// True once a node has lost single rows. Its disk no longer follows from its log, so only the history of the
+    /// clients and the final state are judged from then on.
+    has_lost_track: bool,
     pub(super) watches_runs: bool,
     /// The node whose step is judged, and its clock.
     pub(super) me: NodeId,
@@ -82,6 +85,10 @@ impl Observer {
     }
 
     pub(crate) fn on_traffic(&mut self, now: u64, Traffic { node, start, clock, seen }: Traffic) {
+        self.has_lost_track |= seen.iter().any(|seen| matches!(seen, Seen::Corrupt));
+        if self.has_lost_track {
+            return;
+        }
         (self.verdicts.now, self.me, self.clock) = (now, node, clock);
         if let Some(life) = start {
             self.on_start(life);
@@ -118,7 +125,7 @@ impl Observer {
                 }
                 Seen::Read(answer) => self.on_read(*answer),
                 // As in a crash, nothing more leaves the node.
-                Seen::Damaged => self.due.clear(),
+                Seen::Damaged | Seen::Corrupt => self.due.clear(),
             }
         }
         self.end_step();

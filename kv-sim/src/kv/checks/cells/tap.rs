@@ -31,6 +31,8 @@ pub(super) enum Seen {
     PageTime(RequestHandle, u64),
     Read(Box<LocalAnswer>),
     Damaged,
+    /// Some of its rows are corrupt.
+    Corrupt,
 }
 
 /// The traffic of a node about eventual keyspaces in one step.
@@ -82,6 +84,11 @@ impl Tap {
             }
             Arrival::Stored(StorageReply::Applied { shard: ShardId::LOCAL, applied, .. }) => {
                 self.seen.push(Seen::Applied(applied.index))
+            }
+            Arrival::Stored(StorageReply::Corruption(report))
+                if report.ranges.iter().any(|range| range.rows.shard == ShardId::LOCAL) =>
+            {
+                self.seen.push(Seen::Corrupt)
             }
             _ => {}
         }

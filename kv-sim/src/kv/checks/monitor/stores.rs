@@ -281,7 +281,8 @@ impl Store {
                 }
             }
             StorageReply::Corruption(report) => {
-                report.stalled.iter().for_each(|shard| self.replicas.of(*shard).was_stalled = true);
+                let groups = report.stalled.iter().filter(|shard| **shard != ShardId::LOCAL);
+                groups.for_each(|shard| self.replicas.of(*shard).was_stalled = true);
             }
             StorageReply::ShardRemoved { shard } => {
                 let replica: &mut Replica = self.replicas.of(*shard);

@@ -118,6 +118,10 @@ impl Progress {
                 fitness == Fitness::Healthy && !is_full && !self.full_disks.contains(&server);
             for status in shards.into_iter().filter(|_| fitness != Fitness::Absent) {
                 let (shard, demand) = (status.shard, &replica.demand);
+                // The only copy of a block is given up only after several retries.
+                let awaits_retries: bool =
+                    replicas(world).count() == 1 && replica.engine().has_corrupt_blocks(shard);
+                let is_healthy: bool = is_healthy && !awaits_retries;
                 groups.entry(shard).or_default().push(Member {
                     server,
                     node,

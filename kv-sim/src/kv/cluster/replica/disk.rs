@@ -204,6 +204,8 @@ impl Replica {
         out.record(Kind::StorageResult, &state_hash.to_le_bytes(), || {
             format!("applied {shard}, state {state_hash:016x}")
         });
+        let has_lost = self.engine.machine(shard).is_some_and(|it| !it.lost().is_empty());
+        let state_hash: Option<u64> = (!has_lost).then_some(state_hash);
         out.note(Note::Applied(Applied { shard, entries, configurations, state_hash }));
         Some(reply)
     }

@@ -275,7 +275,12 @@ impl History for Model {
     }
 
     fn on_node_event(&mut self, server: ProcessId, event: &node::Event) {
-        if let (ProcessId::Server(index), node::Event::Damaged(_)) = (server, event) {
+        use node::Event::{CorruptionFound, CorruptionRepaired, Damaged};
+        if let (
+            ProcessId::Server(index),
+            Damaged(_) | CorruptionFound { .. } | CorruptionRepaired,
+        ) = (server, event)
+        {
             self.losses.insert(NodeId(u64::from(index) + 1), u64::MAX);
         }
     }

@@ -2,6 +2,7 @@
 //! timestamp; or a corrupt block costs more than the requests that need it.
 
 use kv_types::id::NodeId;
+use kv_types::level::FormatLevel;
 use kv_types::wire::repair::{Corruption, RowRange};
 
 use super::*;
@@ -307,4 +308,74 @@ fn an_entry_that_needs_a_corrupt_block_stalls_only_its_shard_and_changes_nothing
     assert_eq!(victim.corruption.stalled, []);
     victim.follow(&logs, 0);
     assert_eq!(victim.compare(&mut intact), 0);
+}
+
+/// Lets the only replica give up its corrupt blocks, as its node does.
+fn abandon(replica: &mut Replica) {
+    for _ in 0..12 {
+        replica.engine.look_at_space();
+        replica.work(u64::MAX);
+        for range in replica.corruption.ranges.clone() {
+            replica.engine.execute(&StorageRequest::AbandonRange(range.rows));
+        }
+    }
+}
+
+fn raise_level(logs: &mut Logs) {
+    let payload: Bytes = Command::Level(FormatLevel::NEWEST).encode().into();
+    let first = Entry { id: LogId::new(1, 1), payload };
+    logs.extend(SHARDS.map(|shard| (shard, vec![first.clone()])));
+}
+
+/// Without a copy: each read is right or fails, only keys near the corrupt block fail, and applies go on.
+fn loss_check(mutants: Mutants) {
+    let mut lost_count = 0;
+    for seed in 0..kv_features::scaled(150, 5_000) {
+        let (mut rng, mut logs) = (Rng::fork(seed, "loss"), Logs::new());
+        raise_level(&mut logs);
+        let [mut victim, ..] = replicas(&mut rng, &mut logs, mutants);
+        let mut intact = Replica::new(Mutants::NONE);
+        victim.rot(&mut rng);
+        victim.scrub();
+        let ranges = victim.corruption.ranges.clone();
+        for round in 0..4 {
+            append(&mut logs, &mut rng, 30);
+            victim.follow(&logs, 0);
+            abandon(&mut victim);
+            victim.follow(&logs, 0);
+            intact.follow(&logs, 0);
+            assert_eq!(victim.corruption.stalled, [], "seed {seed}");
+            for (shard, number) in SHARDS.into_iter().flat_map(|it| [it; 40].into_iter().zip(0..)) {
+                let last = intact.engine.applied(shard).index.0;
+                assert_eq!(victim.engine.applied(shard).index.0, last, "seed {seed}");
+                for at in last - 3..=last {
+                    let expected = intact.get(shard, number, at);
+                    let found = victim.get(shard, number, at);
+                    let is_near = ranges.iter().any(|it| it.rows.contains(&numbered(number)));
+                    let fails = matches!(found, Err(ReadError::Lost(_) | ReadError::Corrupt(_)));
+                    lost_count += usize::from(matches!(found, Err(ReadError::Lost(_))));
+                    assert!(found == expected || (fails && is_near), "seed {seed}: {found:?}");
+                }
+            }
+            victim.engine.flush().unwrap();
+            if round == 2 {
+                victim.reopen();
+                victim.scrub();
+            }
+        }
+        victim.work(u64::MAX);
+        abandon(&mut victim);
+        assert!(victim.engine.stats().unwrap().level_tables[0] < 3, "seed {seed}: it compacts");
+    }
+    assert!(lost_count > 0, "the corruption costs keys");
+}
+
+#[test]
+fn without_a_copy_no_older_version_comes_back() {
+    finds(Mutant::LossUncoversOldVersions, loss_check);
+}
+
+#[test]
+fn without_a_copy_a_lost_key_does_not_read_as_absent() {
+    finds(Mutant::LostKeyReadsAsAbsent, loss_check);
 }

@@ -117,7 +117,9 @@ fn flipped_bit_is_corruption_wherever_a_later_batch_states_it_durable() {
                     assert_eq!(found, ids(1, 1..all + 1));
                 }
                 Err(RecoveryError::Damaged(damage)) => {
-                    assert!(bit / 8 < last, "bit {bit} is in the last batch");
+                    // With another version, it counts as a batch that should have stamps.
+                    let is_version = (last + 4..last + 8).contains(&(bit / 8));
+                    assert!(bit / 8 < last || is_version, "bit {bit} is in the last batch");
                     assert!(damage.position <= bit as u64 / 8);
                 }
                 Err(other) => panic!("bit {bit}: {other}"),

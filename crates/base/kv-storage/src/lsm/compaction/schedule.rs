@@ -153,6 +153,12 @@ impl Schedule {
     pub(crate) fn next_task(&mut self, inputs: &Inputs<'_>) -> Result<Option<Task>, TreeError> {
         self.lacks_space = false;
         let mut task: Option<Task> = self.drop_deleted(inputs);
+        if planted!(inputs.options.mutants, CompactionNeedsSecondCopy)
+            && !self.admit(Origin::Rewrite, inputs.view.version.bytes())
+        {
+            self.may_have_task = false;
+            return Ok(None);
+        }
         if task.is_none() && self.is_short_of_space(inputs.options) {
             task = self.collect_garbage(inputs)?;
         }

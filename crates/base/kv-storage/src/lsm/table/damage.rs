@@ -9,6 +9,7 @@ use std::sync::{Mutex, MutexGuard};
 
 use bytes::Bytes;
 use kv_types::storage::StorageDamage;
+use rustix::io::Errno;
 
 use super::super::block::BlockBuilder;
 use super::super::error::TreeError;
@@ -16,6 +17,31 @@ use super::Table;
 
 /// That of a replacement block.
 const RESTART_INTERVAL: usize = 8;
+
+/// Why a block cannot be read, from the cause that is least likely to pass.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Cause {
+    /// The bytes are wrong.
+    Checksum,
+    /// The drive reports an error, as for a bad sector.
+    Media,
+    /// The file is truncated or missing, or lacks its index. Somebody may yet put it back.
+    File,
+    /// Another error, such as too many open files.
+    Other,
+}
+
+impl Cause {
+    fn of(error: &TreeError) -> Self {
+        match error {
+            TreeError::Read { source, .. } if Errno::from_io_error(source) == Some(Errno::IO) => {
+                Self::Media
+            }
+            TreeError::Read { .. } => Self::Other,
+            _ => Self::Checksum,
+        }
+    }
+}
 
 #[derive(Debug, Default)]
 pub(super) struct Damage {
@@ -26,7 +52,7 @@ pub(super) struct Damage {
 
 #[derive(Debug, Default)]
 struct State {
-    corrupt: BTreeMap<usize, StorageDamage>,
+    corrupt: BTreeMap<usize, (StorageDamage, Cause)>,
     /// A block without entries has no bytes.
     replaced: BTreeMap<usize, Bytes>,
     /// The first error since the last [`Table::survey`].
@@ -52,8 +78,10 @@ impl Table {
     pub(in crate::lsm) fn note_error(&self, block: Option<usize>, error: &TreeError) {
         let Some(damage) = error.damage() else { return };
         let mut state: MutexGuard<'_, State> = self.damage_state();
-        let is_known: bool =
-            block.is_some_and(|block| state.corrupt.insert(block, damage.clone()).is_some());
+        let has_no_filter: bool = self.footer.filter_at == self.footer.index_at;
+        let cause: Cause = if has_no_filter { Cause::File } else { Cause::of(error) };
+        let is_known: bool = block
+            .is_some_and(|block| state.corrupt.insert(block, (damage.clone(), cause)).is_some());
         if !is_known {
             state.unsurveyed.get_or_insert(damage);
         }
@@ -67,8 +95,13 @@ impl Table {
     /// Reads all blocks if there was a new error, and returns that. Corruption often spans neighboring blocks.
     pub(in crate::lsm) fn survey(&self) -> Option<StorageDamage> {
         self.damage_state().unsurveyed.as_ref()?;
-        (0..self.index.block_count()).for_each(|number| _ = self.block(number));
+        self.read_all_blocks();
         self.damage_state().unsurveyed.take()
+    }
+
+    /// Notes the errors of all blocks.
+    pub(in crate::lsm) fn read_all_blocks(&self) {
+        (0..self.index.block_count()).for_each(|number| _ = self.block(number));
     }
 
     /// Forgets the errors of blocks that can be read again, up to the first that cannot.
@@ -79,13 +112,18 @@ impl Table {
         }
     }
 
-    /// Each row of neighboring corrupt blocks, with the error of its first one.
-    pub(in crate::lsm) fn corrupt_blocks(&self) -> Vec<(RangeInclusive<usize>, StorageDamage)> {
-        let mut rows: Vec<(RangeInclusive<usize>, StorageDamage)> = Vec::new();
-        for (number, damage) in &self.damage_state().corrupt {
-            match rows.last_mut().filter(|(blocks, _)| blocks.end() + 1 == *number) {
-                Some((blocks, _)) => *blocks = *blocks.start()..=*number,
-                None => rows.push((*number..=*number, damage.clone())),
+    /// Each row of neighboring corrupt blocks, with the error of its first one and the cause most likely to pass.
+    pub(in crate::lsm) fn corrupt_blocks(
+        &self,
+    ) -> Vec<(RangeInclusive<usize>, StorageDamage, Cause)> {
+        let mut rows: Vec<(RangeInclusive<usize>, StorageDamage, Cause)> = Vec::new();
+        for (number, (damage, cause)) in &self.damage_state().corrupt {
+            match rows.last_mut().filter(|(blocks, ..)| blocks.end() + 1 == *number) {
+                Some((blocks, _, known)) => {
+                    *blocks = *blocks.start()..=*number;
+                    *known = (*cause).max(*known);
+                }
+                None => rows.push((*number..=*number, damage.clone(), *cause)),
             }
         }
         rows

@@ -37,8 +37,9 @@ mod cursor;
 mod damage;
 mod index;
 mod recover;
-pub(super) mod salvage;
 mod verify;
+
+pub(crate) use damage::Cause;
 
 use std::io;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -357,6 +358,13 @@ impl Table {
         let block = self.block(number)?;
         cache.blocks.insert(&self.slots, number, block.clone());
         Ok(block)
+    }
+
+    /// The size of the blocks before the one in which a key would be.
+    pub(super) fn bytes_before(&self, key: &[u8]) -> u64 {
+        self.index
+            .block_for(key)
+            .map_or_else(|| self.data_bytes(), |block| self.index.section(block).0)
     }
 
     /// The content of a block, which is empty if a repair has left it without entries.

@@ -6,13 +6,14 @@
 use std::io;
 use std::sync::Arc;
 
-use super::super::block::BlockBuilder;
+use bytes::Bytes;
+
+use super::super::block::{BlockBuilder, BlockCursor};
 use super::super::bloom::Bloom;
 use super::super::cache::Slots;
 use super::super::error::TreeError;
 use super::super::options::TreeOptions;
 use super::index::Index;
-use super::salvage::{Entry, entries_of};
 use super::{Footer, LZ4, Place, TRAILER_BYTES, Table, TableMeta, section_crc, table_path};
 use crate::vfs::{Vfs, VfsFile, read_all};
 
@@ -70,9 +71,9 @@ fn rebuild_index(
     let (mut start, mut entry_count): (u64, u64) = (0, 0);
     while entry_count < meta.entry_count {
         let (end, last_key): (u64, Vec<u8>) = match intact_block(place, start, bytes) {
-            Some((end, mut entries)) => {
-                entry_count += entries.len() as u64;
-                (end, entries.pop().ok_or_else(|| place.malformed(start))?.0)
+            Some((end, mut keys)) => {
+                entry_count += keys.len() as u64;
+                (end, keys.pop().ok_or_else(|| place.malformed(start))?)
             }
             None => {
                 entry_count = meta.entry_count;
@@ -86,8 +87,8 @@ fn rebuild_index(
     Ok((index, start))
 }
 
-/// The end and the entries of the block at the offset `start` of the file `bytes`.
-fn intact_block(place: &Place<'_>, start: u64, bytes: &[u8]) -> Option<(u64, Vec<Entry>)> {
+/// The end and the keys of the block at the offset `start` of the file `bytes`.
+fn intact_block(place: &Place<'_>, start: u64, bytes: &[u8]) -> Option<(u64, Vec<Vec<u8>>)> {
     let mut crc: u32 = section_crc(place.owner, place.number, start, &[]);
     let mut trailers = bytes[start as usize..].array_windows::<TRAILER_BYTES>();
     let length: usize = trailers.position(|[kind, stored @ ..]| {
@@ -95,5 +96,14 @@ fn intact_block(place: &Place<'_>, start: u64, bytes: &[u8]) -> Option<(u64, Vec
         *kind <= LZ4 && *stored == crc.to_le_bytes()
     })?;
     let end: u64 = start + (length + TRAILER_BYTES) as u64;
-    Some((end, entries_of(place.section(start, end).ok()?.into())?))
+    Some((end, keys_of(place.section(start, end).ok()?.into())?))
+}
+
+fn keys_of(block: Bytes) -> Option<Vec<Vec<u8>>> {
+    let mut cursor: BlockCursor = BlockCursor::new(block).ok()?;
+    let mut keys: Vec<Vec<u8>> = Vec::new();
+    while cursor.advance().ok()? {
+        keys.push(cursor.key().to_vec());
+    }
+    Some(keys)
 }

@@ -161,9 +161,9 @@ fn machines_with_parts_of_a_later_version_are_refused() {
         let machine = metadata_at(manifest) + 13 + 36;
         let part = machine + 4 + u32_of(manifest, machine);
         assert_eq!(manifest[part + 4], 0, "the second part is a session");
-        manifest[part + 4] = 14;
+        manifest[part + 4] = 15;
     };
-    let expected = "a part of a state machine of kind 14; this binary supports the kinds up to 13";
+    let expected = "a part of a state machine of kind 15; this binary supports the kinds up to 14";
     check_file(MANIFEST, change, sign_record, expected);
 }
 

@@ -381,7 +381,7 @@ impl SimDisk {
 
     /// Bytes claimed by all files.
     pub fn used_space(&self) -> u64 {
-        self.lock().used
+        self.lock().used_space()
     }
 
     /// Fails every read that touches a range of a file, until it is written again.

@@ -71,8 +71,6 @@ struct Disk {
     /// Bytes that files may claim together.
     capacity: Option<u64>,
     space_rule: SpaceRule,
-    /// Bytes that files claim: the sum over all of them.
-    used: u64,
     counters: SimDiskCounters,
 }
 
@@ -100,7 +98,6 @@ impl Default for Disk {
             trouble: None,
             capacity: None,
             space_rule: SpaceRule::Kept,
-            used: 0,
             counters: SimDiskCounters::default(),
         }
     }
@@ -258,7 +255,6 @@ impl Disk {
             }
             is_alive
         });
-        self.used = self.alive.iter().map(|number| self.files[*number].claimed).sum();
     }
 
     /// Every file that has a name, with one of its paths, in the order of the paths.
@@ -281,7 +277,16 @@ impl Disk {
     }
 
     fn free_space(&self) -> u64 {
-        self.capacity.map_or(u64::MAX, |capacity| capacity.saturating_sub(self.used))
+        self.capacity.map_or(u64::MAX, |capacity| capacity.saturating_sub(self.used_space()))
+    }
+
+    /// A file that is removed and closed takes no space, although a crash may bring it back.
+    fn used_space(&self) -> u64 {
+        let named: BTreeSet<usize> = self.named_files().into_iter().map(|(_, it)| it).collect();
+        let is_in_use = |number: &&usize| {
+            named.contains(number) || Arc::strong_count(&self.files[**number].handles) > 1
+        };
+        self.alive.iter().filter(is_in_use).map(|number| self.files[*number].claimed).sum()
     }
 
     /// Claims space of a file up to `end`, or as far as there is room. Returns the end of the
@@ -293,13 +298,11 @@ impl Disk {
         }
         let grown = (end - claimed).min(self.free_space());
         self.files[file].claimed += grown;
-        self.used += grown;
         claimed + grown
     }
 
     fn unclaim(&mut self, file: usize, size: u64) {
         let claimed = &mut self.files[file].claimed;
-        self.used -= claimed.saturating_sub(size);
         *claimed = size.min(*claimed);
     }
 

@@ -87,6 +87,7 @@ fn of_cluster(request: &AdminRequest) -> Option<String> {
             let seeds: Vec<&str> = seeds.iter().map(|seed| seed.0.as_str()).collect();
             format!("join the cluster at {}", seeds.join(", "))
         }
+        AdminRequest::Compact => "compact the node's data".into(),
         AdminRequest::StepTime => "step cluster time to the clocks".into(),
         AdminRequest::AdvanceTime { past, force } => {
             format!("advance cluster time past version {past}{}", forced(force))

@@ -170,6 +170,7 @@ impl Judge<'_> {
                 | Inspection::Etcd(etcd::Read { query: Query::Status(_), .. }) => self.admitted(),
                 Inspection::Etcd(_)
                 | Inspection::KeyCount(_)
+                | Inspection::Retention(_)
                 | Inspection::KeyAt(..)
                 | Inspection::StringCount(_)
                 | Inspection::ReplicaTime(_)

@@ -157,6 +157,12 @@ impl Cell {
         !self.parts.contains_key(&Part::Whole) && self.kind().is_none()
     }
 
+    /// Returns false if the key is deleted, or was never written.
+    #[doc(hidden)]
+    pub fn has_value(&self) -> bool {
+        self.kind().is_some()
+    }
+
     /// The description for a listing; none if the key does not exist. Several siblings have no string.
     pub(crate) fn head(mut self, now_ms: u64, string_bytes_max: u32) -> Option<Head> {
         self.expire(if planted!(PageShowsExpiredCell) { 0 } else { now_ms }, 0);

@@ -8,7 +8,7 @@
 //!
 //! | ids | use |
 //! |---|---|
-//! | 0 | the default keyspace, which is in no catalog |
+//! | 0 | the default keyspace; the catalog has a hidden entry for it once it has had a retention period |
 //! | 1 to 2^30 - 1 | named keyspaces; no id is given twice, and eventual ones have 2^29 added |
 //! | 2^30 + id | never stored as a row: marks the write of a transaction as a script |
 //! | 2^31 + id | the nodes of that keyspace's collections |
@@ -39,7 +39,7 @@ use crate::values::{ErrorKind, ValueError};
 pub const KEYSPACES_MAX: usize = 256;
 /// The name of keyspace 0.
 pub const DEFAULT_NAME: &str = "default";
-/// The keyspace that exists while `default` is being restored. It holds the seal of `default`, which has no settings.
+/// The keyspace that exists while `default` is being restored. It holds the seal of `default`.
 pub const RESTORE_NAME: &str = "kv.restore";
 /// The keyspaces in which the store keeps things of its own. They cannot be dropped.
 pub const SYSTEM_NAMES: [&str; 3] = [crate::lease::KEYSPACE, "redis.system", "http.system"];
@@ -91,6 +91,11 @@ impl KeyspaceId {
     #[must_use]
     pub const fn of_nodes(self) -> Self {
         Self(self.0 | NODES)
+    }
+
+    /// Undoes [`Self::of_nodes`].
+    pub(crate) const fn owner(self) -> Self {
+        if self.0 < Self::DUE.0 { Self(self.0 & !NODES) } else { self }
     }
 
     /// Returns the internal keyspace that stores the entries of an index.
@@ -408,10 +413,12 @@ impl KeyspaceChange {
             let text = "a keyspace name must be 1 to 64 letters a to z, digits, '-', '_' or '.'";
             return Err(ErrorKind::Invalid.because(text));
         }
-        if name == DEFAULT_NAME {
-            return Err(
-                ErrorKind::Invalid.because("the default keyspace cannot be changed or dropped")
-            );
+        let sets_retention: bool = matches!(self, Self::Alter(..))
+            && settings.iter().all(|it| matches!(it, Setting::RetentionMs(_)));
+        if name == DEFAULT_NAME && !sets_retention {
+            let text =
+                "the default keyspace always exists, and its only setting is the retention period";
+            return Err(ErrorKind::Invalid.because(text));
         }
         settings.iter().try_for_each(|setting| setting.check())
     }
@@ -433,8 +440,17 @@ pub struct Catalog {
 }
 
 impl Catalog {
-    /// The keyspace with an id.
+    /// The named keyspace with an id.
     pub fn get(&self, id: KeyspaceId) -> Option<&Keyspace> {
+        if id == KeyspaceId::DEFAULT { None } else { self.entry(id) }
+    }
+
+    /// The retention period of any keyspace in milliseconds, if it has one of its own.
+    pub(crate) fn retention_ms(&self, id: KeyspaceId) -> Option<u64> {
+        self.entry(id)?.setting(Setting::RetentionMs)
+    }
+
+    fn entry(&self, id: KeyspaceId) -> Option<&Keyspace> {
         let at = self.keyspaces.binary_search_by_key(&id, |keyspace| keyspace.id).ok()?;
         self.keyspaces.get(at)
     }
@@ -459,7 +475,7 @@ impl Catalog {
     /// The catalog as clients know it.
     #[must_use]
     pub fn without_retired(mut self) -> Self {
-        self.keyspaces.retain(|keyspace| keyspace.retired().is_none());
+        self.keyspaces.retain(|it| it.retired().is_none() && it.id != KeyspaceId::DEFAULT);
         self
     }
 
@@ -582,7 +598,9 @@ impl Catalog {
                 let is_eventual =
                     settings.iter().any(|it| matches!(it, Setting::Replicas(Some(_))));
                 let id = KeyspaceId(self.last_id + 1 + if is_eventual { EVENTUAL } else { 0 });
-                let is_crowded: bool = self.keyspaces.len() >= KEYSPACES_MAX;
+                let is_crowded: bool =
+                    self.keyspaces.iter().filter(|it| it.id != KeyspaceId::DEFAULT).count()
+                        >= KEYSPACES_MAX;
                 let oldest =
                     self.retired().min_by_key(|it| it.1.1).map(|it| it.0.id).filter(|_| is_crowded);
                 if (is_crowded && oldest.is_none()) || self.last_id + 1 >= EVENTUAL {
@@ -594,6 +612,13 @@ impl Catalog {
                 self.put(keyspace)?;
                 self.last_id += 1;
                 self.purge(|it| Some(it.id) == oldest);
+            }
+            KeyspaceChange::Alter(name, settings) if name == DEFAULT_NAME => {
+                let id = KeyspaceId::DEFAULT;
+                let mut keyspace = Keyspace { id, name, is_full: false, settings: Vec::new() };
+                keyspace.settings.extend(self.entry(id).into_iter().flat_map(Keyspace::settings));
+                keyspace.set(settings);
+                self.put(keyspace)?;
             }
             KeyspaceChange::Alter(name, settings) => {
                 let mut keyspace = self.named(&name)?.clone();

@@ -108,7 +108,7 @@ impl Datum {
     }
 
     /// The keys of all rows that its nodes may have, in order.
-    pub fn node_keys(&self, keyspace: KeyspaceId) -> impl DoubleEndedIterator<Item = Key> {
+    pub(crate) fn node_keys(&self, keyspace: KeyspaceId) -> impl DoubleEndedIterator<Item = Key> {
         let count: u64 = match self {
             Self::Record(record) if record.generation > 0 => record.last_node + 1,
             Self::String(_) | Self::Record(_) => 0,

@@ -2,6 +2,7 @@
 
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
+use core::slice;
 
 use super::rows::{Indexed, cell_row, indexed};
 use super::state::Local;
@@ -42,6 +43,7 @@ impl Local {
             LocalQuery::Page(subject, now_ms) => {
                 return page(view, subject, *now_ms).map(Answer::Page);
             }
+            LocalQuery::Cell(key) => LocalAnswer::Cells(self.cells(view, slice::from_ref(key))?),
             LocalQuery::Cells(keys) => LocalAnswer::Cells(self.cells(view, keys)?),
             LocalQuery::Roots(node) => {
                 let its = self.ranges().filter(|(shard, span, _)| {

@@ -6,9 +6,12 @@
 
 mod answer;
 mod apply;
+mod refill;
 mod rows;
 mod state;
 pub(crate) mod work;
 
+pub(super) use refill::Refill;
+pub use refill::RefillStep;
 pub(super) use state::Local;
 pub use work::{LocalCommand, LocalOutcome, LocalQuery, LocalSummary};

@@ -15,6 +15,7 @@ use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 use super::state::Local;
 use crate::eventual::{Cell, Span, position};
 use crate::id::{KeyspaceId, ShardId, Timestamp};
+use crate::machine::lost::Lost;
 use crate::machine::view::{ReadView, VersionedWrite, WriteBatch, own_row};
 use crate::op::{Key, KeyRange, PageLimit};
 use crate::values::Datum;
@@ -29,6 +30,17 @@ pub(super) struct Mark {
     pub(super) hash: u64,
     pub(super) newest: Timestamp,
     pub(super) replaced_at: Timestamp,
+}
+
+impl Mark {
+    /// The mark of a cell that is encoded as `bytes`.
+    pub(super) fn of(key: &Key, cell: &Cell, bytes: &[u8]) -> Self {
+        Self { hash: hash(key, bytes), newest: cell.newest(), replaced_at: cell.replaced_at() }
+    }
+}
+
+fn hash(key: &Key, cell: &[u8]) -> u64 {
+    if cell.is_empty() { 0 } else { xxh3_64_with_seed(cell, xxh3_64(&key.bytes)) }
 }
 
 /// A row of the index by position.
@@ -46,6 +58,14 @@ fn row(keyspace: KeyspaceId, parts: &[&[u8]]) -> Key {
 
 pub(super) fn cell_row(shard: ShardId, key: &Key) -> Key {
     row(key.keyspace, &[&(shard.0 as u16).to_be_bytes(), &key.bytes])
+}
+
+pub(super) fn index_row(key: &Key, shard_count: u32) -> Key {
+    row(key.keyspace.of_nodes(), &[&position(key, shard_count).to_be_bytes(), &key.bytes])
+}
+
+pub(super) fn queue_row(queue: usize, due: u64, key: &Key) -> Key {
+    row(QUEUES[queue], &[&due.to_be_bytes(), &key.keyspace.0.to_be_bytes(), &key.bytes])
 }
 
 /// The first rows of a range, however many pages they take.
@@ -90,8 +110,11 @@ pub(super) fn indexed<V: ReadView>(
 impl Local {
     /// The encoded cell of a key; empty if there is none.
     pub(super) fn load<V: ReadView>(&self, view: &V, key: &Key) -> Result<Bytes, V::Error> {
-        let row = cell_row(ring::shard_of(key, self.catalog.ring.shard_count), key);
-        Ok(own_row(view, &row, Timestamp::MAX)?.unwrap_or_default())
+        Ok(own_row(view, &self.row_of(key), Timestamp::MAX)?.unwrap_or_default())
+    }
+
+    pub(super) fn row_of(&self, key: &Key) -> Key {
+        cell_row(ring::shard_of(key, self.catalog.ring.shard_count), key)
     }
 }
 
@@ -99,6 +122,7 @@ impl Local {
 pub(super) struct Writer<'a, V> {
     pub(super) view: &'a V,
     pub(super) local: &'a mut Local,
+    pub(super) lost: &'a mut Lost,
     pub(super) version: Timestamp,
     pub(super) batch: WriteBatch,
     /// The bytes of the cells that were read.
@@ -122,15 +146,10 @@ impl<V: ReadView> Writer<'_, V> {
         };
         let count = self.local.catalog.ring.shard_count;
         let (shard, position) = (ring::shard_of(key, count), position(key, count));
-        let hash = |cell: &Bytes| {
-            if cell.is_empty() { 0 } else { xxh3_64_with_seed(cell, xxh3_64(&key.bytes)) }
-        };
-        let mark =
-            Mark { hash: hash(&new), newest: cell.newest(), replaced_at: cell.replaced_at() };
+        let mark = Mark::of(key, &cell, &new);
         let exists = !new.is_empty();
         self.put(cell_row(shard, key), exists.then(|| new.clone()));
-        let index = row(key.keyspace.of_nodes(), &[&position.to_be_bytes(), &key.bytes]);
-        self.put(index, exists.then(|| codec::encode(&mark).into()));
+        self.put(index_row(key, count), exists.then(|| codec::encode(&mark).into()));
         self.requeue(0, key, dues[0], cell.due_ms());
         self.requeue(1, key, dues[1], cell.due_round());
 
@@ -138,7 +157,7 @@ impl<V: ReadView> Writer<'_, V> {
         let growth = i64::from(exists) - i64::from(!old.is_empty());
         let sum = local.sums.entry(bucket).or_default();
         (sum.count, sum.hash) =
-            (sum.count.wrapping_add_signed(growth), sum.hash ^ hash(&old) ^ mark.hash);
+            (sum.count.wrapping_add_signed(growth), sum.hash ^ hash(key, &old) ^ mark.hash);
         if sum.count == 0 {
             local.sums.remove(&bucket);
         }
@@ -149,12 +168,11 @@ impl<V: ReadView> Writer<'_, V> {
         Ok(new)
     }
 
-    fn requeue(&mut self, queue: usize, key: &Key, old: Option<u64>, new: Option<u64>) {
-        let place = |due: u64| {
-            row(QUEUES[queue], &[&due.to_be_bytes(), &key.keyspace.0.to_be_bytes(), &key.bytes])
-        };
+    pub(super) fn requeue(&mut self, queue: usize, key: &Key, old: Option<u64>, new: Option<u64>) {
+        let place = |due: u64| queue_row(queue, due, key);
         if let Some(place) = old.filter(|_| old != new).map(place) {
-            self.local.queues[queue].count -= 1;
+            // After a loss, the count may be off.
+            self.local.queues[queue].count = self.local.queues[queue].count.saturating_sub(1);
             self.put(place, None);
         }
         if let Some(place) = new.filter(|_| old != new).map(place) {
@@ -167,7 +185,7 @@ impl<V: ReadView> Writer<'_, V> {
         }
     }
 
-    fn put(&mut self, key: Key, value: Option<Bytes>) {
+    pub(super) fn put(&mut self, key: Key, value: Option<Bytes>) {
         self.batch.writes.push(VersionedWrite {
             key,
             version: self.version,

@@ -45,7 +45,17 @@ impl Local {
             |queue: &Queue| (queue.count > 0).then(|| (&queue.from[..]).try_get_u64().unwrap_or(0));
         let [due_ms, due_round] = self.queues.each_ref().map(first);
         let (catalog, progress) = (Arc::clone(&self.catalog), self.progress);
-        LocalSummary { catalog, progress, stray_count: self.stray_count, due_ms, due_round }
+        let stray_count: u64 = self.stray_count;
+        LocalSummary { catalog, progress, stray_count, due_ms, due_round, refill: None }
+    }
+
+    pub(in crate::machine) fn catalog(&self) -> &Arc<Catalog> {
+        &self.catalog
+    }
+
+    pub(super) fn count_strays(&mut self) {
+        let strays = self.ranges().filter(|(shard, span, _)| !self.is_home(span.keyspace, *shard));
+        self.stray_count = strays.map(|(.., sum)| sum.count).sum();
     }
 
     /// The sums of the buckets in a span; none if the span is smaller than a bucket.

@@ -6,6 +6,7 @@ use alloc::vec::Vec;
 
 use serde::{Deserialize, Serialize};
 
+use super::refill::RefillStep;
 use crate::eventual::{Action, Cells, Effect, Origin, Probe, Progress, Refused, Span, Subject};
 use crate::id::{KeyspaceId, NodeId, Timestamp};
 use crate::keyspace::Catalog;
@@ -43,6 +44,10 @@ pub enum LocalCommand {
         /// The keyspace and position at which to go on.
         from: (KeyspaceId, u64),
     },
+    /// Follows all entries from before the loss of rows with this number. From level 5 on.
+    BeginRefill(u64),
+    /// Corrects some rows or sums after such a loss. From level 5 on.
+    Refill,
 }
 
 /// The result of an entry.
@@ -59,6 +64,8 @@ pub enum LocalOutcome {
 /// A read of a node's own cells.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum LocalQuery {
+    /// The cell of a key that a client reads.
+    Cell(Key),
     /// The cells of the first of these keys, as many as make a message; they are in order.
     Cells(Vec<Key>),
     /// Probes for all shards with cells here of which a node is a home.
@@ -71,6 +78,13 @@ pub enum LocalQuery {
     Buckets(KeyspaceId),
     /// A [`Subject::Page`] at a time.
     Page(Subject, u64),
+}
+
+impl LocalQuery {
+    /// Returns whether the answer reaches a client, who must not take a lost cell for an absent one. Anti-entropy must.
+    pub fn is_for_client(&self) -> bool {
+        matches!(self, Self::Cell(_) | Self::Page(..))
+    }
 }
 
 /// The part of the state that the node needs.
@@ -86,4 +100,6 @@ pub struct LocalSummary {
     pub due_ms: Option<u64>,
     /// A round before which there is no tombstone, if there is any.
     pub due_round: Option<u64>,
+    /// The work that a loss of rows has left.
+    pub refill: Option<RefillStep>,
 }

@@ -38,7 +38,7 @@ use crate::id::{AppendId, LogId, LogIndex, NodeId, RequestHandle, ShardId, Times
 use crate::level::FormatLevel;
 use crate::machine::{Query, Summary, Transactions};
 use crate::read::Answer;
-use crate::wire::repair::{CorruptRange, Corruption, RangeCopy, RowRange};
+use crate::wire::repair::{CorruptRange, Corruption, RangeCopy, RowRange, ShardSize};
 use crate::wire::snapshot::{ChunkRefusal, SnapshotChunk};
 
 pub use crate::base::damage::StorageDamage;
@@ -159,6 +159,21 @@ pub enum StorageRequest {
     },
     /// Take rows of another replica in place of corrupt ones. If they are of use, [`StorageReply::Corruption`] follows.
     RepairRange(Box<RangeCopy>),
+    /// No replica can supply these corrupt rows, so the store may [give them up](crate::machine::Machine::lose). It
+    /// does when they keep failing and hold something up, and [`StorageReply::Corruption`] follows.
+    AbandonRange(RowRange),
+    /// Measure a shard for another replica. Answered by [`StorageReply::Measured`].
+    Measure {
+        /// The node that has asked.
+        to: NodeId,
+        /// The shard.
+        shard: ShardId,
+    },
+    /// Delete the rows of a shard if they are clearly larger than those of its leader. The shard is then
+    /// [stalled](Corruption::stalled) until a snapshot is installed.
+    EvictIfLarger(ShardSize),
+    /// Rewrite every table with garbage. Answered by [`StorageReply::Compacted`], once for all requests so far.
+    Compact,
 }
 
 impl StorageRequest {
@@ -168,15 +183,17 @@ impl StorageRequest {
             Self::Apply { shard, .. }
             | Self::OpenSnapshot { shard, .. }
             | Self::DropStaged { shard }
+            | Self::Measure { shard, .. }
+            | Self::EvictIfLarger(ShardSize { shard, .. })
             | Self::RemoveShard { shard } => Some(*shard),
             Self::Read(read) => Some(read.shard),
             Self::ReadSnapshot { id, .. }
             | Self::CloseSnapshot { id }
             | Self::StageChunk { id, .. }
             | Self::InstallSnapshot { id } => Some(id.shard),
-            Self::CopyRange { range, .. } => Some(range.shard),
+            Self::CopyRange { range, .. } | Self::AbandonRange(range) => Some(range.shard),
             Self::RepairRange(copy) => Some(copy.range.shard),
-            Self::Append(_) | Self::Release { .. } | Self::StoreIdentity(_) => None,
+            Self::Append(_) | Self::Release { .. } | Self::StoreIdentity(_) | Self::Compact => None,
         }
     }
 }
@@ -282,6 +299,15 @@ pub enum StorageReply {
     Interrupted(StorageDamage),
     /// The corruption in the SSTables has changed.
     Corruption(Box<Corruption>),
+    /// A shard was measured for another replica.
+    Measured {
+        /// The node that has asked.
+        to: NodeId,
+        /// The result.
+        size: ShardSize,
+    },
+    /// The compactions that were asked for have ended.
+    Compacted(Compaction),
     /// Rows were read for another replica.
     RangeCopied {
         /// The node that has asked.
@@ -328,6 +354,22 @@ pub enum StorageReply {
     },
 }
 
+/// The state of a compaction that an operator has asked for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Compaction {
+    /// It has not ended.
+    Running,
+    /// It waits for disk space, or for a corrupt block.
+    Blocked,
+    /// It has ended.
+    Done {
+        /// The size of the SSTables at the request.
+        bytes_before: u64,
+        /// Their size at the end.
+        bytes: u64,
+    },
+}
+
 /// The parts of an installed state that the node needs.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct InstalledState {
@@ -364,6 +406,9 @@ pub enum ReadError {
     /// The read needs a corrupt block. The store goes on.
     #[error(transparent)]
     Corrupt(Box<CorruptRange>),
+    /// The read needs a row that may be [lost](crate::machine::Machine::lost).
+    #[error(transparent)]
+    Lost(Box<CorruptRange>),
     /// Answers that clients have not taken yet use all the room for reads.
     #[error("there is no room for what would be read")]
     NoRoom,

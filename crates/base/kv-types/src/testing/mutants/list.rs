@@ -692,4 +692,10 @@ declare_mutants! {
     StandInReportsMissingKey = "stand-in-reports-missing-key",
     /// A new replica of an eventual keyspace reports a key as missing while the former replicas are unreachable.
     NewReplicaReportsMissingKey = "new-replica-reports-missing-key",
+
+    // Rows that corruption has destroyed.
+    /// A write takes a lost key for one that does not exist.
+    LostKeyCountsAsAbsent = "lost-key-counts-as-absent",
+    /// The index of an eventual keyspace still lists lost cells, so that anti-entropy does not bring them back.
+    IndexKeepsLostCells = "index-keeps-lost-cells",
 }

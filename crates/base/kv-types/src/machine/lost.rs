@@ -1,0 +1,164 @@
+//! Ranges of rows that corruption has destroyed, and of which no replica had a copy.
+//!
+//! The store has dropped the corrupt blocks, and has deleted the older versions that they may have hidden. So a row
+//! that exists in such a range is right, and one that is absent may be lost. Reading an absent row fails, and so does a
+//! write that depends on the old value. Only a put brings the key back.
+//!
+//! The ranges are part of the machine, so they reach new replicas with its snapshot. They are the one part that does
+//! not come from the log, which is sound because only the sole replica of a shard adds any.
+
+use alloc::vec::Vec;
+
+use serde::{Deserialize, Serialize};
+
+use super::Machine;
+use super::local::Refill;
+use super::view::{ReadView, with_rows};
+use super::writer::Writer;
+use crate::id::{KeyspaceId, Timestamp};
+use crate::keyspace::Catalog;
+use crate::op::Key;
+use crate::values::{Datum, ErrorKind, Saved, Slot, ValueError, node_key, subtrees_of};
+use crate::wire::repair::{CorruptRange, RowRange};
+
+/// The losses of a shard, or of a node's eventual keyspaces.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Lost {
+    pub(super) ranges: Vec<CorruptRange>,
+    /// The number of losses so far.
+    pub(super) count: u64,
+    /// The progress of eventual keyspaces since the last one.
+    pub(super) refill: Refill,
+}
+
+impl Lost {
+    /// Returns whether a row is lost if it is absent.
+    pub(super) fn covers(&self, row: &Key) -> bool {
+        self.ranges.iter().any(|range| range.rows.contains(row))
+    }
+
+    /// Adds a row that the existing losses have made unusable.
+    pub(super) fn add_row(&mut self, row: &Key) {
+        if let Some(CorruptRange { rows, damage }) = self.ranges.last().cloned() {
+            self.ranges.push(CorruptRange { rows: RowRange::of_row(rows.shard, row), damage });
+        }
+    }
+
+    /// Forgets the ranges that lie within one keyspace that was purged.
+    pub(super) fn forget_purged(&mut self, catalog: &Catalog) {
+        let is_purged = |id: KeyspaceId| {
+            id != KeyspaceId::DEFAULT && catalog.knows(id) && catalog.get(id).is_none()
+        };
+        self.ranges.retain(|range| !range.rows.keyspace().is_some_and(is_purged));
+    }
+}
+
+/// The error of a write that needs the value of a lost key. It names no bounds, which are keys of other users.
+pub(super) fn lost_key() -> ValueError {
+    ErrorKind::Broken.because(
+        "the key is in a range that was lost to disk corruption, so its value is unknown; 'kv doctor' names the range",
+    )
+}
+
+impl Machine {
+    /// The ranges in which an absent row may be a lost one.
+    pub fn lost(&self) -> &[CorruptRange] {
+        &self.ledger.lost.ranges
+    }
+
+    /// Returns whether entries can be applied without the rows of a range. Those of the etcd API cannot, because each
+    /// revision depends on all earlier writes.
+    pub fn can_lose(&self, rows: &RowRange) -> bool {
+        let etcd = self.ledger.etcd.stored().flat_map(|id| [id, id.of_nodes()]);
+        let mut etcd = etcd.chain([KeyspaceId::ETCD_HISTORY, KeyspaceId::ETCD_ATTACHED]);
+        !self.ledger.etcd.is_used() || !etcd.any(|id| rows.overlaps_keyspace(id))
+    }
+
+    /// Returns whether other nodes have all keys of this machine, because it is that of eventual keyspaces.
+    pub fn is_refillable(&self) -> bool {
+        self.local.as_ref().is_some_and(|local| local.unreplicated().next().is_none())
+    }
+
+    /// Returns whether the other nodes may yet fill some of the [lost](Self::lost) ranges.
+    pub fn is_refilling(&self) -> bool {
+        self.ledger.lost.refill != Refill::Done
+    }
+
+    /// Notes that the store has given up the rows of a range. No other replica may exist.
+    pub fn lose(&mut self, range: CorruptRange) {
+        let lost: &mut Lost = &mut self.ledger.lost;
+        // A crash may have come before the corrupt table was rewritten.
+        if !lost.ranges.contains(&range) {
+            lost.ranges.push(range);
+        }
+        lost.count += 1;
+        if self.local.is_some() {
+            lost.refill = Refill::Replaying { is_actor_known: true };
+        }
+    }
+
+    /// Returns whether a value is a collection or a chunked string that has lost a node.
+    ///
+    /// # Errors
+    /// Those of the view.
+    pub fn lacks_node<V: ReadView>(
+        &self,
+        view: &V,
+        key: &Key,
+        datum: Datum,
+    ) -> Result<bool, V::Error> {
+        let nodes = || datum.node_keys(key.keyspace);
+        let (Some(first), Some(last)) = (nodes().next(), nodes().next_back()) else {
+            return Ok(false);
+        };
+        if !self.lost().iter().any(|range| range.rows.overlaps_rows(&first, &last)) {
+            return Ok(false);
+        }
+        with_rows(view, Timestamp::MAX, |fetch| {
+            // Removing the value yields the roots of its trees.
+            let slot =
+                Slot::open((key.keyspace, Some(datum)), fetch, Timestamp(0).into(), u64::MAX);
+            let removed = slot.and_then(|mut slot| {
+                slot.clear();
+                slot.save(&mut 0)
+            });
+            let Ok(Saved { generation, mut garbage, .. }) = removed else { return true };
+            while let Some(subtree) = garbage.pop() {
+                match fetch(&node_key(key.keyspace, generation, subtree.node)) {
+                    Some(row) => garbage.extend(subtrees_of(row)),
+                    None => return true,
+                }
+            }
+            false
+        })
+    }
+
+    /// Lets lost keys read as absent from now on, and returns their ranges.
+    pub fn accept_losses(&mut self) -> Vec<CorruptRange> {
+        core::mem::take(&mut self.ledger.lost.ranges)
+    }
+}
+
+impl<V: ReadView> Writer<'_, V> {
+    /// Returns whether a write to a key cannot be carried out, because the key may be lost. `is_put` says that the new
+    /// value does not depend on the old one.
+    pub(super) fn needs_lost_value(&self, key: &Key, is_put: bool) -> Result<bool, V::Error> {
+        planted!(LostKeyCountsAsAbsent, return Ok(false));
+        // An index needs the old value to find its entries.
+        if !self.ledger.lost.covers(key)
+            || (is_put && self.ledger.derived.over(key).next().is_none())
+        {
+            return Ok(false);
+        }
+        Ok(self.view.newest(key, Timestamp::MAX)?.is_none_or(|(_, datum)| datum.is_none()))
+    }
+
+    /// Gives up a collection whose update has met a lost node. An earlier process may have applied and acknowledged the
+    /// update, so the rest of the collection may be outdated.
+    pub(super) fn lose_collection(&mut self, key: Key) {
+        if self.ledger.catalog.check_kept(key.keyspace).is_ok() {
+            self.ledger.lost.add_row(&key);
+        }
+        self.put(key, None);
+    }
+}
