@@ -4,7 +4,9 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use kv_client::blocking::Client;
 use kv_tests::cluster::Cluster;
+use kv_tests::run::Run;
 use kv_tests::{build, wait};
 use kv_types::op::Value;
 use kv_types::rng::Rng;
@@ -86,21 +88,7 @@ fn a_corrupt_block_without_another_copy_costs_only_its_keys() {
 
     cluster.restart(0);
     cluster.wait_until_ready();
-    let (hasty, patient) =
-        (cluster.client().with_deadline(Duration::from_secs(2)), cluster.client());
-    let mut lost = Vec::new();
-    for number in 0..4_000 {
-        let key = format!("k{number}");
-        let found = match hasty.get(key.clone()) {
-            Err(error) if error.to_string().contains("corrupt") => {
-                lost.push(key);
-                continue;
-            }
-            // A busy machine may miss the short deadline.
-            result => result.or_else(|_| patient.get(key)).unwrap(),
-        };
-        assert_eq!(found.unwrap().value, Value::string(value(number)));
-    }
+    let lost = unreadable(&cluster.client());
     assert!((1..=8).contains(&lost.len()), "{lost:?}");
     for line in [format!("get {}", lost[0]), format!("put {} new", lost[0])] {
         let refused = cluster.kv(&format!("{line} --timeout 3")).exits(3);
@@ -113,4 +101,141 @@ fn a_corrupt_block_without_another_copy_costs_only_its_keys() {
 fn doctor_says(cluster: &Cluster, text: &str) {
     let stdout = || String::from_utf8(cluster.kv("doctor").output().stdout).unwrap();
     wait::until(text, || stdout().contains(text).then_some(()));
+}
+
+/// Reads all keys of [`stopped_with_tables`], each of which must be right or fail for corruption. Returns the latter.
+fn unreadable(client: &Client) -> Vec<String> {
+    let hasty = client.with_deadline(Duration::from_secs(2));
+    let mut lost = Vec::new();
+    for number in 0..4_000 {
+        let key = format!("k{number}");
+        let found = match hasty.get(key.clone()) {
+            Err(error) if error.to_string().contains("corrupt") => {
+                lost.push(key);
+                continue;
+            }
+            // A busy machine may miss the short deadline.
+            result => result.or_else(|_| client.get(key)).unwrap(),
+        };
+        assert_eq!(found.unwrap().value, Value::string(value(number)));
+    }
+    lost
+}
+
+#[test]
+fn a_write_that_meets_a_block_without_another_copy_costs_only_its_key() {
+    let (mut cluster, _, tables) = stopped_with_tables(1);
+    flip(&tables[0], 500);
+    cluster.restart(0);
+    let client = cluster.client().with_deadline(Duration::from_secs(60));
+    let mut lost = Vec::new();
+    for number in 0..4_000 {
+        let (key, value) = (format!("k{number}"), value(number));
+        let expected = kv_client::Expect::Value(Value::string(value.clone()));
+        match client.cas(key.clone(), expected, value) {
+            Ok(result) => assert!(result.applied, "{key}"),
+            Err(error) if error.to_string().contains("corrupt") => lost.push(key),
+            Err(error) => panic!("{key}: {error}"),
+        }
+    }
+    assert!((1..=8).contains(&lost.len()), "{lost:?}");
+    wait::until("the table is rewritten", || (!tables[0].exists()).then_some(()));
+    cluster.kill(0);
+    cluster.restart(0);
+    assert_eq!(unreadable(&client), lost);
+    doctor_says(&cluster, "has lost keys that had no other copy");
+    let refused = cluster.kv("export").output();
+    let said = String::from_utf8(refused.stderr).unwrap();
+    assert!(!refused.status.success() && said.contains("the keys of s"), "{said}");
+
+    cluster.kv(&format!("put {} new", lost[0])).succeeds();
+    cluster.check_values(&[(&lost[0], Some("new"))]);
+    cluster.stop(0);
+    let mut doctor = build::kv_node();
+    doctor.args(["doctor", "--skip-probe", "--data-dir"]).arg(cluster.data_dir(0));
+    Run::new(doctor).exits(1).says("has given it up");
+}
+
+/// A stopped cluster with the same keys in an eventual keyspace, and a flipped bit on each of its first two nodes.
+fn eventual_with_flips(replica_count: u32) -> (Cluster, Vec<PathBuf>) {
+    let mut cluster = Cluster::builder(3).options(&["--memory", "512MiB"]).start();
+    let quorum = format!("--replicas {replica_count} --write {replica_count}");
+    cluster.kv(&format!("keyspace create carts --eventual {quorum}")).succeeds();
+    let copies = 3 / replica_count;
+    let row = |number| format!("k{number},{}\n", value(number % 4_000));
+    let rows: String = (0..4_000 * copies).map(row).collect();
+    cluster.kv("import - --no-header --keyspace carts --timeout 60").input(rows).succeeds();
+    // That flushes. Anti-entropy keeps the nodes from being idle.
+    cluster.kv("cluster compact").succeeds();
+    (0..3).for_each(|at| cluster.stop(at));
+    let tables: Vec<PathBuf> = (0..2).map(|at| flushed_table(&cluster, at)).collect();
+    flip(&tables[0], 300);
+    flip(&tables[1], 600);
+    (0..3).for_each(|at| cluster.restart(at));
+    cluster.wait_until_ready();
+    (cluster, tables)
+}
+
+#[test]
+fn corrupt_eventual_keys_on_two_nodes_come_back_from_the_third() {
+    let (mut cluster, tables) = eventual_with_flips(3);
+    // A read of all replicas meets the corruption. Such a read of a corrupt key fails until that is filled again.
+    cluster.kv("keyspace alter carts --read 3").succeeds();
+    let carts = cluster.client().with_deadline(Duration::from_secs(90)).keyspace("carts").unwrap();
+    for number in 0..4_000 {
+        let found = carts.get(format!("k{number}")).unwrap().unwrap();
+        assert_eq!(found.value, Value::string(value(number)));
+    }
+    for (at, table) in tables.iter().enumerate() {
+        wait::until("the table is rewritten", || (!table.exists()).then_some(()));
+        assert!(!log(&cluster, at).contains("damaged-"), "{}", log(&cluster, at));
+    }
+    let has_converged = || cluster.kv("keyspace status carts").output().status.success();
+    wait::until("the replicas are equal", || has_converged().then_some(()));
+    cluster.kv("keyspace alter carts --read 1").succeeds();
+    cluster.stop(2);
+    assert_eq!(unreadable(&carts), [""; 0]);
+}
+
+#[test]
+fn a_corrupt_block_of_an_unreplicated_eventual_keyspace_costs_only_its_keys() {
+    let (cluster, tables) = eventual_with_flips(1);
+    let carts = cluster.client().keyspace("carts").unwrap().with_deadline(Duration::from_secs(2));
+    let failures = || {
+        let fails = |number: &u32| match carts.get(format!("k{number}")) {
+            Ok(found) => {
+                assert_eq!(found.unwrap().value, Value::string(value(number % 4_000)));
+                false
+            }
+            Err(_) => true,
+        };
+        (0..12_000).filter(fails).count()
+    };
+    failures();
+    tables.iter().for_each(|it| wait::until("it is rewritten", || (!it.exists()).then_some(())));
+    doctor_says(&cluster, "in keyspace carts");
+    let count = failures();
+    assert!((2..=30).contains(&count), "{count} keys fail");
+}
+
+#[test]
+fn a_flipped_bit_in_the_last_write_does_not_undo_it_silently() {
+    let mut cluster = Cluster::start(1);
+    let client = cluster.client();
+    client.put("key", "old").unwrap();
+    client.put("key", "the newest value").unwrap();
+    cluster.kill(0);
+    let path = cluster.data_dir(0).join("wal-0000000000000001.log");
+    let mut bytes = fs::read(&path).unwrap();
+    let at = bytes.windows(6).rposition(|it| it == b"newest").unwrap();
+    // As if the node had died before it could write another batch.
+    let next = bytes[at..].windows(4).position(|it| it == b"KVWB");
+    next.into_iter().for_each(|next| bytes[at + next..].fill(0));
+    bytes[at] ^= 1;
+    fs::write(&path, bytes).unwrap();
+    let mut doctor = build::kv_node();
+    doctor.args(["doctor", "--skip-probe", "--data-dir"]).arg(cluster.data_dir(0));
+    Run::new(doctor).exits(1).says("wal-0000000000000001.log");
+    cluster.restart(0);
+    cluster.kv("get key --timeout 3").exits(3);
 }

@@ -6,6 +6,8 @@ mod corruption;
 mod options;
 mod partial;
 mod process;
+mod reclaiming;
+mod recovery;
 mod salvage;
 
 use kv_tests::cluster::Cluster;
