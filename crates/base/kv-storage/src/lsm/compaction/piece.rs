@@ -183,6 +183,12 @@ impl Piece {
         Ok(false)
     }
 
+    /// Unlike [`Self::done`], these are compressed, as the limits of tables are.
+    fn written_bytes(&self) -> u64 {
+        let complete: u64 = self.outputs.iter().map(|table| table.meta.size).sum();
+        complete + self.builder.as_ref().map_or(0, TableBuilder::size)
+    }
+
     fn advance_newer(&mut self) -> Result<(), TreeError> {
         self.has_begun = true;
         self.newer.advance()
@@ -200,7 +206,7 @@ impl Piece {
             None => options.table_bytes,
         };
         let may_end = || self.has_begun && !self.filter.retention.is_at(key);
-        if self.done >= bytes_max && may_end() {
+        if self.written_bytes() >= bytes_max && may_end() {
             self.resume_at = Some(key.to_vec());
         }
         if self.resume_at.is_some() || self.old.is_some() {

@@ -67,6 +67,19 @@ fn random_inserts_are_rewritten_only_a_few_times_and_need_little_extra_space() {
 }
 
 #[test]
+fn values_that_compress_well_are_not_rewritten_more_often() {
+    let disk = SimDisk::new();
+    let (memtable_bytes, table_bytes) = (256 << 10, 16 << 10);
+    let options =
+        TreeOptions { memtable_bytes, table_bytes, compression: true, ..TreeOptions::new(OWNER) };
+    let (mut tree, _) = open_with(Arc::new(disk.clone()), options).unwrap();
+    write(&disk, &mut tree, 0..8_000, 1, &[1; 2_000]);
+    let counters = tree.stats().counters;
+    assert!(counters.flush_count > 50, "{counters:?}");
+    assert!(counters.bytes_compacted < 6 * counters.bytes_flushed, "{counters:?}");
+}
+
+#[test]
 fn replaced_values_are_freed() {
     finds(Mutant::ReplacedVersionsNotCounted, |mutants| {
         let disk = SimDisk::new();
