@@ -45,8 +45,8 @@ pub(crate) fn run(args: &RecoverArgs) -> Result<std::process::ExitCode, NodeErro
     if !args.yes {
         say(&format!(
             "This would make {node} the only member of its cluster, and remove {lost} for good.\n\
-             Writes that {node} lacks would be lost, even acknowledged ones, and so would parts of recent \
-             transactions.\n\
+             Writes that {node} lacks would be lost, even acknowledged ones. That includes parts of recent \
+             transactions, changes of users, and eventual keys that it does not store.\n\
              Nothing was changed. If the other nodes cannot come back, run this again with --yes."
         ));
         return Ok(ExitCode::Config.into());
@@ -58,7 +58,8 @@ pub(crate) fn run(args: &RecoverArgs) -> Result<std::process::ExitCode, NodeErro
     let last_write: String = moment::shown(moment::of_millis(last_write.millis()));
     say(&format!(
         "{node} is now the only member of its cluster, and has removed {lost}. Its last write is of {last_write}.\n\
-         Start it as before, and add new nodes with empty data directories. Keep the old ones stopped."
+         Start it as before, and add new nodes with empty data directories. Keep the old ones stopped.\n\
+         If users or permissions were removed shortly before the loss, check 'kv user list'."
     ));
     Ok(std::process::ExitCode::SUCCESS)
 }

@@ -180,7 +180,7 @@ pub(crate) fn begin_again(directory: &Path) -> NodeError {
         Ok((aside, program)) => {
             tracing::warn!(
                 "the cluster no longer accepts this data directory, so the node joins as a new member; the \
-                 old data is in {} and can be deleted",
+                 old data is in {}, and may have writes that the cluster lacks if this node was removed by force",
                 aside.display()
             );
             crate::observe::logging::finish();

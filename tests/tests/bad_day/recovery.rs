@@ -59,6 +59,27 @@ fn a_running_application_goes_on_with_the_survivor_and_the_lost_nodes_stay_out()
 }
 
 #[test]
+fn two_nodes_that_were_both_recovered_keep_their_data() {
+    let mut cluster = Cluster::start(3);
+    (0..3).for_each(|at| cluster.stop(at));
+    // The first one gets the newer map.
+    for at in [0, 0, 2] {
+        recover(&cluster, at, "recover --yes").succeeds();
+    }
+    cluster.restart(2);
+    cluster.kv_via(&[2], "put own value --timeout 30").succeeds();
+    cluster.stop(2);
+    cluster.restart(0);
+    cluster.kv_via(&[0], "put another value --timeout 30").succeeds();
+    // It asks its seed for the map, because it hears from no other node.
+    cluster.start_with(2, cluster.joining_command(2));
+    for _ in 0..10 {
+        cluster.kv_via(&[2], "get own --timeout 30").succeeds();
+        std::thread::sleep(Duration::from_millis(500));
+    }
+}
+
+#[test]
 fn a_node_that_lacks_a_shard_is_refused() {
     let (mut cluster, survivor) = unreplicated();
     (0..cluster.size()).for_each(|at| cluster.stop(at));

@@ -33,6 +33,10 @@ impl Node {
         if held.is_some_and(|held| held.cluster != map.cluster || held.version >= map.version) {
             return;
         }
+        // Two nodes were each recovered as the last one. Neither may give up its data for the other.
+        if held.is_some_and(|held| map.members.iter().any(|member| held.is_removed(member.id))) {
+            return;
+        }
         if map.is_removed(self.core.config.id) {
             return self.become_removed(map);
         }
