@@ -145,6 +145,8 @@ impl Store {
                 self.flushed.remove(&shard);
                 StorageReply::ShardRemoved { shard }
             }
+            // This store has no size, so no replica gives up its rows.
+            StorageRequest::Measure { .. } => return None,
             request => panic!("no node asks for this: {request:?}"),
         })
     }

@@ -182,7 +182,7 @@ impl Disk {
             | StorageRequest::DropStaged { .. }
             | StorageRequest::CopyRange { .. }
             | StorageRequest::RepairRange(_)
-            | StorageRequest::AbandonRange(_)
+            | StorageRequest::AbandonRange { .. }
             | StorageRequest::Measure { .. }
             | StorageRequest::EvictIfLarger(_)
             | StorageRequest::Compact

@@ -90,12 +90,12 @@ fn a_corrupt_block_without_another_copy_costs_only_its_keys() {
     cluster.wait_until_ready();
     let lost = unreadable(&cluster.client());
     assert!((1..=8).contains(&lost.len()), "{lost:?}");
-    for line in [format!("get {}", lost[0]), format!("put {} new", lost[0])] {
-        let refused = cluster.kv(&format!("{line} --timeout 3")).exits(3);
-        refused.says("has corrupt data").says("the keys of").says("kv doctor");
-    }
+    let refused = cluster.kv(&format!("get {} --timeout 3", lost[0])).exits(3);
+    refused.says("has corrupt data").says("the keys of").says("kv doctor");
     cluster.kv("put another key").succeeds();
     doctor_says(&cluster, "cannot read some keys");
+    cluster.kv(&format!("put {} new --timeout 30", lost[0])).succeeds();
+    cluster.check_values(&[(&lost[0], Some("new"))]);
 }
 
 fn doctor_says(cluster: &Cluster, text: &str) {
@@ -156,8 +156,8 @@ fn a_write_that_meets_a_block_without_another_copy_costs_only_its_key() {
     Run::new(doctor).exits(1).says("has given it up");
 }
 
-/// A stopped cluster with the same keys in an eventual keyspace, and a flipped bit on each of its first two nodes.
-fn eventual_with_flips(replica_count: u32) -> (Cluster, Vec<PathBuf>) {
+/// A stopped cluster with the same keys in an eventual keyspace, and a flipped bit on each of its first nodes.
+fn eventual_with_flips(replica_count: u32, positions: &[u64]) -> (Cluster, Vec<PathBuf>) {
     let mut cluster = Cluster::builder(3).options(&["--memory", "512MiB"]).start();
     let quorum = format!("--replicas {replica_count} --write {replica_count}");
     cluster.kv(&format!("keyspace create carts --eventual {quorum}")).succeeds();
@@ -168,9 +168,8 @@ fn eventual_with_flips(replica_count: u32) -> (Cluster, Vec<PathBuf>) {
     // That flushes. Anti-entropy keeps the nodes from being idle.
     cluster.kv("cluster compact").succeeds();
     (0..3).for_each(|at| cluster.stop(at));
-    let tables: Vec<PathBuf> = (0..2).map(|at| flushed_table(&cluster, at)).collect();
-    flip(&tables[0], 300);
-    flip(&tables[1], 600);
+    let tables: Vec<PathBuf> = (0..positions.len()).map(|at| flushed_table(&cluster, at)).collect();
+    tables.iter().zip(positions).for_each(|(table, position)| flip(table, *position));
     (0..3).for_each(|at| cluster.restart(at));
     cluster.wait_until_ready();
     (cluster, tables)
@@ -178,7 +177,7 @@ fn eventual_with_flips(replica_count: u32) -> (Cluster, Vec<PathBuf>) {
 
 #[test]
 fn corrupt_eventual_keys_on_two_nodes_come_back_from_the_third() {
-    let (mut cluster, tables) = eventual_with_flips(3);
+    let (mut cluster, tables) = eventual_with_flips(3, &[300, 600]);
     // A read of all replicas meets the corruption. Such a read of a corrupt key fails until that is filled again.
     cluster.kv("keyspace alter carts --read 3").succeeds();
     let carts = cluster.client().with_deadline(Duration::from_secs(90)).keyspace("carts").unwrap();
@@ -197,20 +196,41 @@ fn corrupt_eventual_keys_on_two_nodes_come_back_from_the_third() {
     assert_eq!(unreadable(&carts), [""; 0]);
 }
 
+/// The number of keys that fail. None may be absent or wrong.
+fn failure_count(cluster: &Cluster, key_count: u32) -> usize {
+    let carts = cluster.client().keyspace("carts").unwrap().with_deadline(Duration::from_secs(2));
+    let fails = |number: &u32| match carts.get(format!("k{number}")) {
+        Ok(found) => {
+            assert_eq!(found.unwrap().value, Value::string(value(number % 4_000)));
+            false
+        }
+        Err(_) => true,
+    };
+    (0..key_count).filter(fails).count()
+}
+
+#[test]
+fn eventual_keys_that_all_replicas_have_lost_do_not_read_as_absent() {
+    let (cluster, _) = eventual_with_flips(3, &[300, 300, 300]);
+    assert!(failure_count(&cluster, 4_000) > 0);
+    doctor_says(&cluster, "has lost");
+    let count = failure_count(&cluster, 4_000);
+    assert!((1..=10).contains(&count), "{count} keys fail");
+}
+
+#[test]
+fn lost_eventual_keys_stay_lost_after_their_node_has_left() {
+    let (cluster, _) = eventual_with_flips(1, &[300]);
+    // The move finds the corruption.
+    cluster.kv("cluster remove-node 1 --timeout 120").succeeds();
+    let count = failure_count(&cluster, 12_000);
+    assert!((1..=10).contains(&count), "{count} keys fail");
+}
+
 #[test]
 fn a_corrupt_block_of_an_unreplicated_eventual_keyspace_costs_only_its_keys() {
-    let (cluster, tables) = eventual_with_flips(1);
-    let carts = cluster.client().keyspace("carts").unwrap().with_deadline(Duration::from_secs(2));
-    let failures = || {
-        let fails = |number: &u32| match carts.get(format!("k{number}")) {
-            Ok(found) => {
-                assert_eq!(found.unwrap().value, Value::string(value(number % 4_000)));
-                false
-            }
-            Err(_) => true,
-        };
-        (0..12_000).filter(fails).count()
-    };
+    let (cluster, tables) = eventual_with_flips(1, &[300, 600]);
+    let failures = || failure_count(&cluster, 12_000);
     failures();
     tables.iter().for_each(|it| wait::until("it is rewritten", || (!it.exists()).then_some(())));
     doctor_says(&cluster, "in keyspace carts");

@@ -88,7 +88,8 @@ impl Node {
             matches!(self.core.check_states(*shard), Err(Refusal::Diverged { .. }))
         };
         report.diverged = shards.filter(has_diverged).collect();
-        let corrupt = self.core.corruption.ranges.iter().take(CORRUPT_RANGES_MAX);
+        let unfilled = self.eventual.summary().losses.unfilled.iter().map(|it| &it.range);
+        let corrupt = self.core.corruption.ranges.iter().chain(unfilled).take(CORRUPT_RANGES_MAX);
         report.corrupt = corrupt.map(|range| self.core.describe(range)).collect();
         let lost = self.core.corruption.lost.iter().take(CORRUPT_RANGES_MAX);
         report.lost = lost.map(|range| self.core.describe(range)).collect();

@@ -30,6 +30,12 @@ pub(super) struct Moves {
     shortfall: u32,
 }
 
+impl Moves {
+    pub(super) fn former(&self, keyspace: KeyspaceId) -> impl Iterator<Item = &Placement> {
+        self.former.get(&keyspace).into_iter().flatten()
+    }
+}
+
 /// The placements that may have come before a ring, for a process that has not seen them.
 ///
 /// Ids only grow, so the hosts below a newcomer were once the ring. If too few of them are left, the others have handed

@@ -107,6 +107,8 @@ impl Eventual {
     }
 
     fn send_beacon(&mut self, core: &mut Core, node: NodeId, beacon: Beacon) {
+        // First, because the beacon may end a round, or let this node leave.
+        self.tell_losses(core, node);
         let id = self.next_message(core);
         self.tell(
             core,

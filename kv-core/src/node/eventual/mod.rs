@@ -10,6 +10,7 @@ mod absence;
 mod hosts;
 mod invariants;
 mod log;
+mod losses;
 mod passes;
 mod peer;
 mod pushing;
@@ -149,6 +150,7 @@ impl Eventual {
             self.begin_pass(core, node);
         }
         self.watch_new_replicas(core);
+        self.confirm_losses(core);
         self.end_round(core);
         self.send_beacons(core);
         self.keep_up(core);
@@ -203,6 +205,7 @@ impl Eventual {
             Body::Beacon(beacon) => self.on_beacon(core, from, (epoch, id), beacon),
             // The rounds have not waited for any other node, so its cells may be deleted ones.
             _ if !is_host => {}
+            Body::Losses(losses) => self.on_losses(core, from, *losses),
             Body::Push(cells)
                 if self.log.has_room() && (!core.disk.is_scarce || are_deletes(&cells)) =>
             {

@@ -5,7 +5,7 @@ use alloc::vec::Vec;
 use core::time::Duration;
 
 use bytes::Bytes;
-use kv_types::eventual::{Beacon, Body, Cells, Probe, Span};
+use kv_types::eventual::{Beacon, Body, Cells, Probe, Span, Unfilled};
 use kv_types::id::{LogIndex, RequestHandle};
 use kv_types::op::Key;
 use kv_types::time::Instant;
@@ -41,6 +41,8 @@ pub(super) struct Peer {
     pub(super) pass_at: Instant,
     /// The passes in a row that have given way.
     pub(super) yield_count: u32,
+    /// The ranges that it has given up, and the time of that report.
+    pub(super) unfilled: (Vec<Unfilled>, Instant),
 }
 
 impl Peer {

@@ -67,6 +67,9 @@ impl RangeRepair {
         } else if was_unrepaired && !report.is_unrepaired && report.lost.is_empty() {
             core.outbox.push(Output::Event(Event::CorruptionRepaired));
         }
+        core.refused_ranges
+            .get_mut()
+            .retain(|rows| report.ranges.iter().any(|it| it.rows == *rows));
         let before: Corruption = core::mem::replace(&mut core.corruption, report);
         for shard in before.stalled.iter().chain(&core.corruption.stalled.clone()) {
             follow_stall(core, *shard);
@@ -92,7 +95,9 @@ impl RangeRepair {
             fetch.asked_at = Some(core.now);
             fetch.asked_count += 1;
             if is_only_copy(core, rows.shard) {
-                core.outbox.push(Output::Store(StorageRequest::AbandonRange(rows.clone())));
+                let blocks_write: bool = core.refused_ranges.get_mut().contains(rows);
+                let request = StorageRequest::AbandonRange { range: rows.clone(), blocks_write };
+                core.outbox.push(Output::Store(request));
             } else if let Some(at) = fetch.asked_count.checked_rem(sources.len()) {
                 let message = RepairMessage::Fetch(rows.clone());
                 core.outbox.send(sources[at], PeerMessage::Repair(message.into()));

@@ -51,7 +51,10 @@ impl Core {
         let is_hit = |range: &&CorruptRange| range.rows.shard == shard && range.rows.contains(key);
         let leads = || self.replicas.get(&shard).is_some_and(|it| it.is_leader());
         match self.corruption.ranges.iter().find(is_hit) {
-            Some(range) if leads() => Err(self.corrupt(range, RefusalClass::AgainHere)),
+            Some(range) if leads() => {
+                self.refused_ranges.borrow_mut().insert(range.rows.clone());
+                Err(self.corrupt(range, RefusalClass::AgainHere))
+            }
             Some(_) | None => Ok(()),
         }
     }

@@ -165,6 +165,8 @@ pub(super) struct Core {
     pub(super) log_counters: LogCounters,
     pub(super) ignored_frame_count: u64,
     pub(super) corruption_count: u64,
+    /// The corrupt ranges for which a write was refused. The checks that note them change nothing else.
+    pub(super) refused_ranges: core::cell::RefCell<BTreeSet<kv_types::wire::repair::RowRange>>,
     /// The last compaction that an operator has asked for.
     pub(super) compaction: Option<kv_types::storage::Compaction>,
     pub(super) host: Host,
@@ -221,6 +223,7 @@ impl Core {
             log_counters: LogCounters::default(),
             ignored_frame_count: 0,
             corruption_count: 0,
+            refused_ranges: Default::default(),
             compaction: None,
             host: Host::default(),
             rng,

@@ -36,7 +36,7 @@ pub(crate) enum Abandon {
 
 impl Engine {
     /// Gives up a range that no replica can supply, if it is time for that.
-    pub(super) fn abandon_if_due(&mut self, range: &RowRange) {
+    pub(super) fn abandon_if_due(&mut self, range: &RowRange, blocks_write: bool) {
         let (None, Some(tree), Some(shard)) =
             (&self.damage, &self.tree, self.state.shards.get(&range.shard))
         else {
@@ -56,8 +56,10 @@ impl Engine {
         };
         // Eventual keys come back from the other nodes only after this.
         let is_eventual: bool = range.shard == ShardId::LOCAL;
-        let is_needed: bool =
-            is_eventual || tree.is_compaction_blocked() || !self.repairs.stalled.is_empty();
+        let is_needed: bool = is_eventual
+            || blocks_write
+            || tree.is_compaction_blocked()
+            || !self.repairs.stalled.is_empty();
         if is_needed
             && self.repairs.check_count >= checks_min
             && !repair.hides_too_much

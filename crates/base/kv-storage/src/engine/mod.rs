@@ -289,8 +289,8 @@ impl Engine {
                 self.take_copy(copy);
                 None
             }
-            StorageRequest::AbandonRange(range) => {
-                self.abandon_if_due(range);
+            StorageRequest::AbandonRange { range, blocks_write } => {
+                self.abandon_if_due(range, *blocks_write);
                 None
             }
             StorageRequest::Measure { to, shard } => {

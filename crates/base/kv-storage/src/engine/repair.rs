@@ -136,7 +136,9 @@ impl Engine {
         }
         self.find_corruption();
         let has_new_losses: bool = !self.lost_for_good().eq(&self.repairs.reported.lost);
-        self.repairs.is_report_due |= !self.repairs.open.is_empty() || has_new_losses;
+        let is_or_was_unrepaired: bool =
+            self.is_unrepaired() || self.repairs.reported.is_unrepaired;
+        self.repairs.is_report_due |= is_or_was_unrepaired || has_new_losses;
     }
 
     /// Returns true if an error comes from corrupt blocks, whose repair has then begun.
@@ -270,6 +272,11 @@ impl Engine {
         }
     }
 
+    fn is_unrepaired(&self) -> bool {
+        let is_refilling = |shard: &Shard| shard.machine.is_refilling();
+        !self.repairs.open.is_empty() || self.state.shards.values().any(is_refilling)
+    }
+
     fn lost_for_good(&self) -> impl Iterator<Item = &CorruptRange> {
         let machines = self.state.shards.values().map(|shard| &shard.machine);
         machines.filter(|machine| !machine.is_refilling()).flat_map(Machine::lost)
@@ -288,7 +295,7 @@ impl Engine {
             lost: self.lost_for_good().cloned().collect(),
             stalled: self.repairs.stalled.iter().copied().collect(),
             is_extensive: self.repairs.is_extensive(),
-            is_unrepaired: !self.repairs.open.is_empty(),
+            is_unrepaired: self.is_unrepaired(),
         }
     }
 }

@@ -7,14 +7,16 @@
 //! The ranges are part of the machine, so they reach new replicas with its snapshot. They are the one part that does
 //! not come from the log, which is sound because only the sole replica of a shard adds any.
 
+use alloc::sync::Arc;
 use alloc::vec::Vec;
 
 use serde::{Deserialize, Serialize};
 
 use super::Machine;
-use super::local::Refill;
+use super::local::{Local, Refill};
 use super::view::{ReadView, with_rows};
 use super::writer::Writer;
+use crate::eventual::Losses;
 use crate::id::{KeyspaceId, Timestamp};
 use crate::keyspace::Catalog;
 use crate::op::Key;
@@ -29,6 +31,8 @@ pub(super) struct Lost {
     pub(super) count: u64,
     /// The progress of eventual keyspaces since the last one.
     pub(super) refill: Refill,
+    /// Their share of the ranges, as other hosts learn it.
+    pub(super) eventual: Arc<Losses>,
 }
 
 impl Lost {
@@ -49,7 +53,11 @@ impl Lost {
         let is_purged = |id: KeyspaceId| {
             id != KeyspaceId::DEFAULT && catalog.knows(id) && catalog.get(id).is_none()
         };
-        self.ranges.retain(|range| !range.rows.keyspace().is_some_and(is_purged));
+        let is_kept = |range: &CorruptRange| !range.rows.keyspace().is_some_and(is_purged);
+        self.ranges.retain(is_kept);
+        if !self.eventual.lost.iter().all(is_kept) {
+            Arc::make_mut(&mut self.eventual).lost.retain(is_kept);
+        }
     }
 }
 
@@ -76,7 +84,7 @@ impl Machine {
 
     /// Returns whether other nodes have all keys of this machine, because it is that of eventual keyspaces.
     pub fn is_refillable(&self) -> bool {
-        self.local.as_ref().is_some_and(|local| local.unreplicated().next().is_none())
+        self.local.as_deref().is_some_and(Local::is_replicated)
     }
 
     /// Returns whether the other nodes may yet fill some of the [lost](Self::lost) ranges.
@@ -87,13 +95,14 @@ impl Machine {
     /// Notes that the store has given up the rows of a range. No other replica may exist.
     pub fn lose(&mut self, range: CorruptRange) {
         let lost: &mut Lost = &mut self.ledger.lost;
+        lost.count += 1;
+        if let Some(local) = &self.local {
+            lost.refill = Refill::Replaying { is_actor_known: true };
+            Arc::make_mut(&mut lost.eventual).unfilled.extend(local.cells_in(&range));
+        }
         // A crash may have come before the corrupt table was rewritten.
         if !lost.ranges.contains(&range) {
             lost.ranges.push(range);
-        }
-        lost.count += 1;
-        if self.local.is_some() {
-            lost.refill = Refill::Replaying { is_actor_known: true };
         }
     }
 
@@ -135,6 +144,7 @@ impl Machine {
 
     /// Lets lost keys read as absent from now on, and returns their ranges.
     pub fn accept_losses(&mut self) -> Vec<CorruptRange> {
+        self.ledger.lost.eventual = Arc::default();
         core::mem::take(&mut self.ledger.lost.ranges)
     }
 }

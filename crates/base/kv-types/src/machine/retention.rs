@@ -64,7 +64,7 @@ impl Machine {
     /// The accounts for the node; none at the first level.
     pub fn summary(&self) -> Option<Summary> {
         if let Some(local) = &self.local {
-            let local = LocalSummary { refill: self.ledger.lost.next_step(), ..local.summary() };
+            let local: LocalSummary = local.summary(&self.ledger.lost);
             return Some(Summary { local: Some(local.into()), ..Summary::default() });
         }
         if !self.level.has_ledger() {

@@ -224,8 +224,8 @@ impl Findings {
             if report.lost.len() > 1 {
                 text += &format!(" (and {} more ranges)", report.lost.len() - 1);
             }
-            let advice = "Replace the drive. All other keys are served, but scans and backups of the range fail. \
-                          Restore the keyspace from a backup, or stop the node and use 'kv-node salvage'.";
+            let advice = "Replace the drive that had this file. All other keys are served, but scans and backups of \
+                          the range fail. Drop the keyspace and restore it, or stop the node and use 'kv-node salvage'.";
             self.add((Critical, Topic::Damage), &[*node], text, advice);
         }
         if report.corruption_count > 0 && report.corrupt.is_empty() && report.lost.is_empty() {
@@ -502,8 +502,8 @@ impl Findings {
                 lost,
                 (Critical, Topic::Quorum),
                 "quorum is lost for",
-                "Restart their nodes. If the nodes are permanently lost, 'kv-node salvage' recovers the \
-                 data in a surviving data directory.",
+                "Restart their nodes. If the nodes are permanently lost, 'kv-node recover' continues with a \
+                 surviving one, and 'kv-node salvage' extracts its data.",
             ),
             (
                 stalled,

@@ -17,8 +17,8 @@ use crate::op::Key;
 
 /// The most bytes of a key that a message shows.
 const SHOWN_BYTES_MAX: usize = 64;
-/// The row of a cell begins with the number of its shard, which is below this.
-const BEHIND_ALL_CELLS: [u8; 2] = [0xff; 2];
+/// The two zeros that end a stored key.
+const KEY_END_BYTES: usize = 2;
 
 /// Rows of one shard. The bounds are stored keys without their local id, or beginnings of such keys.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -66,13 +66,23 @@ impl RowRange {
         self.overlaps(&id.0.to_be_bytes(), &(id.0 + 1).to_be_bytes())
     }
 
-    /// The part with the cells of an eventual keyspace, if there is any.
-    pub(crate) fn cells_of(&self, id: KeyspaceId) -> Option<Self> {
-        let first: Bytes = Bytes::copy_from_slice(&id.0.to_be_bytes());
-        let end: Bytes = [&first[..], &BEHIND_ALL_CELLS].concat().into();
-        let from: Bytes = first.max(self.from.clone());
-        let last: Bytes = self.last.iter().cloned().fold(end, Bytes::min);
-        (from <= last).then_some(Self { shard: self.shard, from, last: Some(last) })
+    /// The cells of one shard of an eventual keyspace.
+    pub(crate) fn of_cells(keyspace: KeyspaceId, shard: ShardId) -> Self {
+        let bound = |number: u32| {
+            let bytes = Bytes::copy_from_slice(&(number as u16).to_be_bytes());
+            let row: Bytes = stored(&Key { keyspace, bytes });
+            row.slice(..row.len() - KEY_END_BYTES)
+        };
+        Self { shard: ShardId::LOCAL, from: bound(shard.0), last: Some(bound(shard.0 + 1)) }
+    }
+
+    /// The rows that are in both ranges, if there can be any.
+    pub fn intersection(&self, other: &Self) -> Option<Self> {
+        // Each node has its own versions of a row.
+        let from: Bytes = without_version(&self.from).max(without_version(&other.from));
+        let last: Option<Bytes> = self.last.iter().chain(&other.last).min().cloned();
+        let is_empty: bool = last.as_ref().is_some_and(|last| from > *last);
+        (!is_empty).then_some(Self { shard: self.shard, from, last })
     }
 
     /// The range in words, with the names of its keyspaces.
@@ -101,10 +111,10 @@ impl RowRange {
         let is_eventual: bool = self.shard == ShardId::LOCAL;
         Some(if id.is_of_clients() {
             let escaped: &[u8] = &bound[size_of::<u32>()..];
-            let skipped: usize = if is_eventual { BEHIND_ALL_CELLS.len() } else { 0 };
+            let skipped: usize = if is_eventual { size_of::<u16>() } else { 0 };
             let key: Vec<u8> = unescaped(escaped).skip(skipped).collect();
-            if is_eventual && escaped == BEHIND_ALL_CELLS {
-                format!("the last key{name}")
+            if is_eventual && key.is_empty() {
+                format!("the boundary of a shard{name}")
             } else {
                 format!("'{}'{name}", key[..key.len().min(SHOWN_BYTES_MAX)].escape_ascii())
             }
@@ -129,6 +139,12 @@ impl fmt::Display for RowRange {
 /// A row as it is stored, without local id and version.
 fn stored(row: &Key) -> Bytes {
     Bytes::from(StoredKey::prefix(LocalShardId(0), row)).slice(size_of::<u32>()..)
+}
+
+fn without_version(bound: &Bytes) -> Bytes {
+    let mut pairs = bound.get(size_of::<u32>()..).unwrap_or_default().windows(KEY_END_BYTES);
+    let end: Option<usize> = pairs.position(|pair| pair == [0; KEY_END_BYTES]);
+    bound.slice(..end.map_or(bound.len(), |at| size_of::<u32>() + at + KEY_END_BYTES))
 }
 
 fn keyspace_of(bound: &[u8]) -> Option<KeyspaceId> {

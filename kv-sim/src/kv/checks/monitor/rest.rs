@@ -183,6 +183,7 @@ fn pause_of(message: &PeerMessage, heartbeat: u64) -> Option<(&'static str, u64)
         PeerMessage::Snapshot(_) | PeerMessage::Repair(_) => ("snapshots", 0),
         PeerMessage::Eventual(message) => match message.body {
             Body::Beacon(_) => ("beacons", SECOND / 2),
+            Body::Losses(_) => ("losses", SECOND / 2),
             Body::Compare(_) => ("comparisons", SECOND / 4),
             Body::Push(_) | Body::Fetch(_) | Body::Catalog(_) => ("cells", 0),
             Body::Stored(_) | Body::Fetched(_) | Body::Compared(_) => return None,

@@ -316,7 +316,9 @@ fn abandon(replica: &mut Replica) {
         replica.engine.look_at_space();
         replica.work(u64::MAX);
         for range in replica.corruption.ranges.clone() {
-            replica.engine.execute(&StorageRequest::AbandonRange(range.rows));
+            replica
+                .engine
+                .execute(&StorageRequest::AbandonRange { range: range.rows, blocks_write: false });
         }
     }
 }
@@ -338,6 +340,10 @@ fn loss_check(mutants: Mutants) {
         victim.rot(&mut rng);
         victim.scrub();
         let ranges = victim.corruption.ranges.clone();
+        // The bit may be in the output of a compaction under way. The node would reopen its store when it meets that.
+        if ranges.is_empty() {
+            continue;
+        }
         for round in 0..4 {
             append(&mut logs, &mut rng, 30);
             victim.follow(&logs, 0);

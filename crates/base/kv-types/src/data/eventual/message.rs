@@ -1,5 +1,6 @@
 //! Messages about eventual keyspaces, between nodes and with clients.
 
+use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
@@ -14,6 +15,7 @@ use super::tree::{Probe, Sum};
 use crate::id::{KeyspaceId, NodeId, ShardId};
 use crate::keyspace::Catalog;
 use crate::op::{Direction, Key, KeyRange, PageLimit};
+use crate::wire::repair::CorruptRange;
 
 /// The rounds as far as a node knows. Each number only grows.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -124,6 +126,28 @@ pub enum Body {
     Compare(Vec<Probe>),
     /// For the first so many of them: true if the node may lack something.
     Compared(Vec<bool>),
+    /// The sender's losses, before each beacon, if there are any. From level 5 on.
+    Losses(Box<Losses>),
+}
+
+/// The ranges in which a host's absent keys may be lost ones.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Losses {
+    /// Those that other hosts may yet fill.
+    pub unfilled: Vec<Unfilled>,
+    /// Those that no host could fill.
+    pub lost: Vec<CorruptRange>,
+}
+
+/// The cells of one shard that a host has given up.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Unfilled {
+    /// Their keyspace.
+    pub keyspace: KeyspaceId,
+    /// Their shard.
+    pub shard: ShardId,
+    /// Their rows.
+    pub range: CorruptRange,
 }
 
 /// The state of a host under the epoch of its message.

@@ -41,8 +41,8 @@ pub use cell::{AHEAD_MS_MAX, CELL_BYTES_MAX, Cell};
 pub use change::{Action, Author, Effect};
 pub use counter::{Origin, RETRY_ROUNDS};
 pub use message::{
-    Beacon, Body, Cells, Holdings, Message, Progress, Refused, Reply, Request, Served, Subject,
-    Ticket,
+    Beacon, Body, Cells, Holdings, Losses, Message, Progress, Refused, Reply, Request, Served,
+    Subject, Ticket, Unfilled,
 };
 pub use ring::{Placement, Ring};
 pub use siblings::{Token, TokenError};

@@ -64,6 +64,7 @@ impl Local {
             LocalCommand::Drop { .. } => {}
             LocalCommand::BeginRefill(loss_count) => writer.begin_refill(loss_count),
             LocalCommand::Refill => writer.refill()?,
+            LocalCommand::RecordLost(ranges) => writer.record_lost(ranges),
         }
         writer.end_refill();
         // A pass misses the tombstones that the index has lost, and the refill needs rounds.
@@ -226,7 +227,7 @@ impl<V: ReadView> Writer<'_, V> {
     /// Works on the queue by round if anything in it may be due, and else on the one by time.
     fn tidy(&mut self, now_ms: u64) -> Result<(), V::Error> {
         let Progress { round, horizon, .. } = self.local.progress;
-        let is_round_due = self.local.summary().due_round.is_some_and(|due| due < horizon);
+        let is_round_due = self.local.summary(self.lost).due_round.is_some_and(|due| due < horizon);
         let (queue, end) = if is_round_due { (1, horizon) } else { (0, now_ms + 1) };
         let start = Key { keyspace: QUEUES[queue], bytes: self.local.queues[queue].from.clone() };
         let rows = first_rows(self.view, KeyRange { start, end: None }, STEP_CELLS)?;

@@ -4,6 +4,7 @@
 //! cells. So the node first makes those agree with the cells that it has, in small entries. Anti-entropy then sees the
 //! difference and fills it. Until that is certain, a read of an absent key in a lost range goes to another node.
 
+use alloc::sync::Arc;
 use alloc::vec::Vec;
 
 use bytes::{Buf as _, Bytes};
@@ -12,13 +13,13 @@ use serde::{Deserialize, Serialize};
 use super::rows::{Mark, Writer, index_row, indexed, queue_row};
 use super::state::Local;
 use crate::codec;
-use crate::eventual::{BUCKET_BITS, Cell, Span, Sum};
+use crate::eventual::{BUCKET_BITS, Cell, Span, Sum, Unfilled};
 use crate::id::{KeyspaceId, ShardId, Timestamp};
 use crate::machine::lost::Lost;
 use crate::machine::view::{ReadView, own_row};
 use crate::op::{Key, KeyRange, PageLimit};
 use crate::values::Datum;
-use crate::wire::repair::CorruptRange;
+use crate::wire::repair::{CorruptRange, RowRange};
 
 /// The rows, and about the bytes, that one entry looks at. Only rows that exist count, so that a replay does the same.
 const STEP_ROWS: usize = 1_024;
@@ -45,7 +46,7 @@ pub(in crate::machine) enum Refill {
     Sums(KeyspaceId, u16),
     /// The other hosts send their cells, until this round.
     Filling(u64),
-    /// Any range that is left had no other replica.
+    /// No host could fill the ranges that are left.
     #[default]
     Done,
 }
@@ -81,10 +82,24 @@ impl Lost {
 }
 
 impl Local {
-    /// The keyspaces whose keys are on one node only.
-    pub(in crate::machine) fn unreplicated(&self) -> impl Iterator<Item = KeyspaceId> {
-        let ids = self.catalog.eventual().map(|keyspace| keyspace.id);
-        ids.filter(|id| self.catalog.homes(*id, ShardId(1)).len() < 2)
+    /// Returns whether all keys are on several nodes.
+    pub(in crate::machine) fn is_replicated(&self) -> bool {
+        self.catalog.eventual().all(|it| self.catalog.homes(it.id, ShardId(1)).len() > 1)
+    }
+
+    /// The parts of a range in which the node has had cells, by its sums.
+    pub(in crate::machine) fn cells_in(
+        &self,
+        range: &CorruptRange,
+    ) -> impl Iterator<Item = Unfilled> {
+        self.ranges().filter_map(|(shard, Span { keyspace, .. }, _)| {
+            let rows: RowRange = range.rows.intersection(&RowRange::of_cells(keyspace, shard))?;
+            Some(Unfilled {
+                keyspace,
+                shard,
+                range: CorruptRange { rows, damage: range.damage.clone() },
+            })
+        })
     }
 
     /// The first keyspace from `from` on that has cells, or may get some.
@@ -137,13 +152,19 @@ impl<V: ReadView> Writer<'_, V> {
         if !matches!(self.lost.refill, Refill::Filling(until) if round >= until) {
             return;
         }
-        let mut left: Vec<CorruptRange> = Vec::new();
-        for CorruptRange { rows, damage } in &self.lost.ranges {
-            let parts = self.local.unreplicated().filter_map(|id| rows.cells_of(id));
-            left.extend(parts.map(|rows| CorruptRange { rows, damage: damage.clone() }));
-        }
-        self.lost.ranges = left;
+        Arc::make_mut(&mut self.lost.eventual).unfilled.clear();
+        self.lost.ranges.clone_from(&self.lost.eventual.lost);
         self.lost.refill = Refill::Done;
+    }
+
+    pub(super) fn record_lost(&mut self, ranges: Vec<CorruptRange>) {
+        for range in ranges {
+            if self.lost.eventual.lost.iter().all(|it| it.rows != range.rows) {
+                Arc::make_mut(&mut self.lost.eventual).lost.push(range.clone());
+                self.lost.ranges.push(range);
+            }
+        }
+        self.lost.forget_purged(&self.local.catalog);
     }
 
     /// Returns the row at which to go on.

@@ -11,6 +11,7 @@ use super::work::LocalSummary;
 use crate::eventual::{Progress, Span, Sum};
 use crate::id::{KeyspaceId, NodeId, ShardId};
 use crate::keyspace::Catalog;
+use crate::machine::lost::Lost;
 
 /// The rows of cells that wait for a time or a round.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -40,13 +41,14 @@ pub(in crate::machine) struct Local {
 }
 
 impl Local {
-    pub(in crate::machine) fn summary(&self) -> LocalSummary {
+    pub(in crate::machine) fn summary(&self, lost: &Lost) -> LocalSummary {
         let first =
             |queue: &Queue| (queue.count > 0).then(|| (&queue.from[..]).try_get_u64().unwrap_or(0));
         let [due_ms, due_round] = self.queues.each_ref().map(first);
         let (catalog, progress) = (Arc::clone(&self.catalog), self.progress);
         let stray_count: u64 = self.stray_count;
-        LocalSummary { catalog, progress, stray_count, due_ms, due_round, refill: None }
+        let (refill, losses) = (lost.next_step(), Arc::clone(&lost.eventual));
+        LocalSummary { catalog, progress, stray_count, due_ms, due_round, refill, losses }
     }
 
     pub(in crate::machine) fn catalog(&self) -> &Arc<Catalog> {

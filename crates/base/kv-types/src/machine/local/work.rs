@@ -7,11 +7,14 @@ use alloc::vec::Vec;
 use serde::{Deserialize, Serialize};
 
 use super::refill::RefillStep;
-use crate::eventual::{Action, Cells, Effect, Origin, Probe, Progress, Refused, Span, Subject};
+use crate::eventual::{
+    Action, Cells, Effect, Losses, Origin, Probe, Progress, Refused, Span, Subject,
+};
 use crate::id::{KeyspaceId, NodeId, Timestamp};
 use crate::keyspace::Catalog;
 use crate::op::Key;
 use crate::values::ValueError;
+use crate::wire::repair::CorruptRange;
 
 /// An entry of a node's own log. Times are milliseconds since 1970.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -48,6 +51,8 @@ pub enum LocalCommand {
     BeginRefill(u64),
     /// Corrects some rows or sums after such a loss. From level 5 on.
     Refill,
+    /// Notes ranges that no host can fill. From level 5 on.
+    RecordLost(Vec<CorruptRange>),
 }
 
 /// The result of an entry.
@@ -102,4 +107,6 @@ pub struct LocalSummary {
     pub due_round: Option<u64>,
     /// The work that a loss of rows has left.
     pub refill: Option<RefillStep>,
+    /// The ranges that it has left.
+    pub losses: Arc<Losses>,
 }

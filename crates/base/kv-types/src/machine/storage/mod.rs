@@ -161,7 +161,12 @@ pub enum StorageRequest {
     RepairRange(Box<RangeCopy>),
     /// No replica can supply these corrupt rows, so the store may [give them up](crate::machine::Machine::lose). It
     /// does when they keep failing and hold something up, and [`StorageReply::Corruption`] follows.
-    AbandonRange(RowRange),
+    AbandonRange {
+        /// The rows.
+        range: RowRange,
+        /// True if the node has refused a write for them.
+        blocks_write: bool,
+    },
     /// Measure a shard for another replica. Answered by [`StorageReply::Measured`].
     Measure {
         /// The node that has asked.
@@ -191,7 +196,7 @@ impl StorageRequest {
             | Self::CloseSnapshot { id }
             | Self::StageChunk { id, .. }
             | Self::InstallSnapshot { id } => Some(id.shard),
-            Self::CopyRange { range, .. } | Self::AbandonRange(range) => Some(range.shard),
+            Self::CopyRange { range, .. } | Self::AbandonRange { range, .. } => Some(range.shard),
             Self::RepairRange(copy) => Some(copy.range.shard),
             Self::Append(_) | Self::Release { .. } | Self::StoreIdentity(_) | Self::Compact => None,
         }
