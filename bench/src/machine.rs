@@ -1,17 +1,12 @@
 //! What the operating system says of this process and of the disk.
 
 use std::fs::{self, OpenOptions};
-use std::os::unix::fs::{FileExt as _, MetadataExt as _};
+use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
-
-/// Bytes that this process caused to be written to the disk.
-pub fn bytes_written() -> u64 {
-    field("/proc/self/io", "write_bytes:")
-}
 
 /// Resident memory without files, and the peak of all of it, in bytes.
 pub fn memory() -> (u64, u64) {
@@ -22,17 +17,6 @@ fn field(file: &str, name: &str) -> u64 {
     let text = fs::read_to_string(file).unwrap_or_default();
     let line = text.lines().find_map(|line| line.strip_prefix(name));
     line.and_then(|rest| rest.split_whitespace().next()?.parse().ok()).unwrap_or(0)
-}
-
-/// Space that the files below a directory take.
-pub fn disk_bytes(dir: &Path) -> u64 {
-    let entries = fs::read_dir(dir).into_iter().flatten().flatten();
-    let size = |entry: fs::DirEntry| match entry.metadata() {
-        Ok(metadata) if metadata.is_dir() => disk_bytes(&entry.path()),
-        Ok(metadata) => metadata.blocks() * 512,
-        Err(_) => 0,
-    };
-    entries.map(size).sum()
 }
 
 /// A thread that writes 4 KiB and syncs, over and over, and notes when that took long: a pause at

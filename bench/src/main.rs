@@ -5,6 +5,7 @@ extern crate kv_types as kv_core;
 
 mod check;
 mod cluster;
+mod disk;
 #[cfg(feature = "storage-peers")]
 mod engines;
 #[cfg(feature = "storage-peers")]

@@ -12,6 +12,8 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
 
+use crate::cluster::cpu_seconds;
+use crate::disk::{self, PeakWatch};
 use crate::engines::{self, Engine, Key, Sizes};
 use crate::machine::{self, Probe};
 use crate::stats::{mix, with_spread};
@@ -63,9 +65,11 @@ pub struct OneArgs {
 }
 
 /// What is measured: name, heading, digits after the point.
-const METRICS: [(&str, &str, usize); 17] = [
+const METRICS: [(&str, &str, usize); 19] = [
     ("load_synced", "load, synced (keys/s)", 0),
     ("load_amplification", "bytes written per byte, load", 2),
+    ("load_cpu", "CPU per put, load (µs)", 1),
+    ("load_space", "peak space with the log, load (of the data)", 2),
     ("load_pause", "longest pause, load (ms)", 1),
     ("load_unsynced", "load, unsynced (keys/s)", 0),
     ("get_hit", "get, hit (1/s)", 0),
@@ -218,15 +222,18 @@ impl Run {
     }
 
     fn load(&mut self, sync: bool, name: &str) -> Result<()> {
-        let (written, start) = (machine::bytes_written(), Instant::now());
+        let (written, start) = (disk::bytes_written("self"), Instant::now());
+        let (cpu, space) = (cpu_seconds("self"), PeakWatch::start(self.dir.clone()));
         let probe = sync.then(|| Probe::start(&self.dir)).transpose()?;
         let times = self.put(self.keys, sync, |_, at| at)?;
         tell(name, rate(self.keys, start));
         if let Some(probe) = probe {
             tell("load_pause", pauses(&times, &probe.stop()).longest_ms);
             self.engine.settle()?;
-            let written = machine::bytes_written() - written;
+            let written = disk::bytes_written("self") - written;
             tell("load_amplification", written as f64 / self.data_bytes());
+            tell("load_cpu", 1e6 * (cpu_seconds("self") - cpu) / self.keys as f64);
+            tell("load_space", space.stop() as f64 / self.data_bytes());
         }
         Ok(())
     }
@@ -260,7 +267,7 @@ impl Run {
     }
 
     fn overwrite(&mut self) -> Result<()> {
-        let (written, start) = (machine::bytes_written(), Instant::now());
+        let (written, start) = (disk::bytes_written("self"), Instant::now());
         let probe = Probe::start(&self.dir)?;
         let times = self.put(self.keys, true, |run, _| run.below(run.keys))?;
         tell("overwrite", rate(self.keys, start));
@@ -269,7 +276,7 @@ impl Run {
         tell("overwrite_p999", pauses.p999_ms);
         tell("left_out", pauses.left_out as f64);
         self.engine.settle()?;
-        let written = machine::bytes_written() - written;
+        let written = disk::bytes_written("self") - written;
         tell("overwrite_amplification", written as f64 / self.data_bytes());
         Ok(())
     }
@@ -280,7 +287,7 @@ impl Run {
         let logs = logs.filter(|entry| self.engine.is_log(&entry.file_name().to_string_lossy()));
         let log_bytes: u64 =
             logs.filter_map(|entry| entry.metadata().ok()).map(|metadata| metadata.len()).sum();
-        let all = machine::disk_bytes(&self.dir);
+        let all = disk::disk_bytes(&self.dir);
         all.saturating_sub(log_bytes) as f64 / self.data_bytes()
     }
 }

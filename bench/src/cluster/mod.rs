@@ -32,6 +32,7 @@ mod report;
 mod resp;
 mod restart;
 mod speed;
+mod sustained;
 pub mod values;
 #[path = "../../../kv-cli/src/bench/zipf.rs"]
 mod zipf;
@@ -43,6 +44,8 @@ use anyhow::{Context as _, Result, ensure};
 use tokio::signal::unix::{SignalKind, signal};
 
 use self::nodes::{Kind, Programs};
+#[cfg(feature = "storage-peers")]
+pub use self::process::cpu_seconds;
 use self::report::Report;
 
 /// Time after which a client of etcd gives a call up while throughput is measured.
@@ -72,6 +75,8 @@ enum Part {
     Memory,
     /// The replacement of a node with much data.
     Replace,
+    /// Loading and reading much more data than fits into memory, against etcd.
+    Sustained,
 }
 
 /// What to measure.
@@ -91,6 +96,9 @@ pub struct Args {
     /// Megabytes of data on the node that is replaced. The disk needs five times as much free space.
     #[arg(long, default_value_t = 10_000)]
     replace_mb: u32,
+    /// Megabytes of data at which a sustained load is measured. The disk needs four times the last.
+    #[arg(long, value_delimiter = ',', default_value = "200,1000,10000")]
+    sustained_mb: Vec<u64>,
     /// Leave out etcd.
     #[arg(long)]
     no_etcd: bool,
@@ -145,7 +153,12 @@ async fn compare(args: &Args) -> Result<()> {
     programs.extend((0..).map(Kind::Other).zip(args.beside.iter().cloned()));
     let has_etcd = matches!(
         args.part,
-        Part::Speed | Part::EtcdApi | Part::Failover | Part::Restart | Part::Degraded
+        Part::Speed
+            | Part::EtcdApi
+            | Part::Failover
+            | Part::Restart
+            | Part::Degraded
+            | Part::Sustained
     );
     if has_etcd && !args.no_etcd {
         programs.insert(Kind::Etcd, process::server("etcd", "etcd")?);
@@ -158,6 +171,7 @@ async fn compare(args: &Args) -> Result<()> {
         Part::Scaling => speed::measure_scaling(args, &programs, dir, &mut report).await?,
         Part::Failover => failover::measure(args, &programs, dir, &mut report).await?,
         Part::Restart => restart::measure(args, &programs, dir, &mut report).await?,
+        Part::Sustained => sustained::measure(args, &programs, dir, &mut report).await?,
         // These are not on the page, and print their own tables.
         Part::Degraded => return degraded::measure(args, &programs, dir).await,
         Part::Overload => return overload::measure(args, &programs, dir).await,

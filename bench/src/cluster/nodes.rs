@@ -187,6 +187,11 @@ impl Cluster {
         files.into_iter().flatten().filter_map(|file| Some(file.ok()?.metadata().ok()?.len())).sum()
     }
 
+    /// The directory with the files of all nodes.
+    pub fn dir(&self) -> &Path {
+        self.dir.path()
+    }
+
     /// Which store it is.
     pub fn kind(&self) -> Kind {
         self.kind

@@ -32,7 +32,7 @@ pub const OUR_CONNECTIONS: usize = 4;
 /// Connections to etcd, spread over its nodes.
 const ETCD_CONNECTIONS: usize = 16;
 
-async fn connect(cluster: &Cluster, count: usize) -> Result<Vec<Client>> {
+pub(super) async fn connect(cluster: &Cluster, count: usize) -> Result<Vec<Client>> {
     let is_etcd = cluster.kind() == Kind::Etcd;
     let connections = if is_etcd { ETCD_CONNECTIONS } else { OUR_CONNECTIONS };
     cluster.clients(count, connections, PATIENCE).await
