@@ -402,7 +402,7 @@ pub(super) const ALL: &[Mutant] = mutants! {
     Storage::ScrubSkipsLastLevel: "storage/cold-rot", 27, "convergence";
     Storage::CorruptBlockEndsStore: "storage/corrupt-all", 0, "keeps-data";
     Storage::RepairWithoutTombstones: "storage/corrupt-majority", 6, "durability";
-    Storage::LossUncoversOldVersions: "storage/corrupt-single", 0, "linearizability";
+    Storage::LossUncoversOldVersions: "storage/corrupt-single", 3, "linearizability";
     Storage::LossTrustsCache: "storage/corrupt-eventual", 1, "convergence";
     Storage::LostKeyReadsAsAbsent: "storage/corrupt-single", 0, "linearizability";
     Core::LostKeyCountsAsAbsent: "storage/corrupt-single", 0, "linearizability";

@@ -117,7 +117,8 @@ impl Engine {
         Ok(())
     }
 
-    /// Gives up the known corrupt blocks without a node. Returns whether there were any, and adds the keys that are now hidden.
+    /// Gives up the known corrupt blocks without a node. Returns whether there were any, and adds the keys that are now
+    /// hidden.
     ///
     /// # Errors
     /// Those of [`Engine::flush`].

@@ -16,7 +16,8 @@ use super::reading::ShardView;
 use crate::lsm::{Scan, Tree, TreeError};
 
 impl Engine {
-    /// Gives up the corrupt blocks that [`Engine::abandon_all`] has left, and deletes the keys that depend on them. Returns all lost ranges. `keys` gets the
+    /// Gives up the corrupt blocks that [`Engine::abandon_all`] has left, and deletes the keys that depend on them.
+    /// Returns all lost ranges. `keys` gets the
     /// lost keys whose names are known, and loses those that a put has brought back.
     ///
     /// # Errors

@@ -225,7 +225,8 @@ impl Findings {
                 text += &format!(" (and {} more ranges)", report.lost.len() - 1);
             }
             let advice = "Replace the drive that had this file. All other keys are served, but scans and backups of \
-                          the range fail. Drop the keyspace and restore it, or stop the node and use 'kv-node salvage'.";
+                          the range fail. Drop the keyspace and restore it, or stop the node and use \
+                          'kv-node salvage'.";
             self.add((Critical, Topic::Damage), &[*node], text, advice);
         }
         if report.corruption_count > 0 && report.corrupt.is_empty() && report.lost.is_empty() {
