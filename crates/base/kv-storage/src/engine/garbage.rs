@@ -57,10 +57,10 @@ impl Engine {
         self.garbage.wanted.is_some() || self.tree.as_ref().is_some_and(Tree::is_reclaiming)
     }
 
-    /// Rewrites every table with garbage, as of the present watermarks.
+    /// Rewrites every table, as of the present watermarks. A sample would sometimes miss a tenth of garbage.
     pub(super) fn compact(&mut self) {
         self.garbage.requested_at_bytes = self.tree.as_ref().map(Tree::bytes);
-        self.want(Collection::of(Threshold::Any));
+        self.want(Collection::of(Threshold::Always));
     }
 
     /// How the compaction that an operator has asked for has ended, until that is reported.
