@@ -98,7 +98,8 @@ fn damage_log(dir: &Path) -> String {
     let name = "wal-0000000000000001.log";
     let path = dir.join(name);
     let mut bytes = fs::read(&path).unwrap();
-    bytes[300] ^= 0xff;
+    // More than the stamp of a batch, which holds no data.
+    bytes[284..=300].iter_mut().for_each(|byte| *byte ^= 0xff);
     fs::write(&path, bytes).unwrap();
     name.to_owned()
 }

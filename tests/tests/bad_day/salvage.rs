@@ -136,7 +136,8 @@ fn a_node_that_has_set_its_corrupt_data_aside_gives_all_keys_but_those_of_the_bl
     let segment =
         files.filter(|path| path.extension().is_some_and(|it| it == "log")).max().unwrap();
     let mut bytes = fs::read(&segment).unwrap();
-    bytes[200] ^= 1;
+    // More than the stamp of a batch, which holds no data.
+    bytes[200..=216].iter_mut().for_each(|byte| *byte ^= 1);
     fs::write(&segment, bytes).unwrap();
     lost.restart(0);
     wait::until("the node has given up its data", || (!table.exists()).then_some(()));
