@@ -52,7 +52,7 @@ pub(super) const ALL: &[Mutant] = mutants! {
     Core::ProbeNotRepeated: "zoo/elections", 0, "convergence";
     Core::SnapshotTermUnguarded: "zoo/snapshots", 2, "panic";
     Core::DivergentSuffixKept: "zoo/snapshots", 137, "panic";
-    Core::RepairFromStalePeer: "storage/repair-under-crashes", 20, "same-entries";
+    Core::RepairFromStalePeer: "storage/repair-under-crashes", 29, "same-entries";
     Core::AnyoneCampaigns: "zoo/moves", 3, "members-lead";
     Core::JointSkipped: "zoo/moves", 0, "quorums-overlap";
     Core::JointLeftEarly: "zoo/moves", 1, "members-lead";
@@ -139,7 +139,7 @@ pub(super) const ALL: &[Mutant] = mutants! {
     Core::FutureVersionTaken: "eventual/clocks", 0, "eventual-values";
     Core::HintDroppedUnsent: "eventual/partitions", 0, "eventual-values";
     Core::RetryCountsTwice: "eventual/crashes", 5, "eventual-values";
-    Core::ActorOutlivesItsWrites: "eventual/wiped-disks", 0, "eventual-values";
+    Core::ActorOutlivesItsWrites: "eventual/wiped-disks", 1, "eventual-values";
     Core::TokenCoversUnseen: "eventual/crashes", 0, "eventual-values";
     Core::LeavesWithCells: "eventual/moves", 0, "eventual-values";
     Core::StalePushTaken: "eventual/late-messages", 0, "eventual-values";
@@ -399,7 +399,7 @@ pub(super) const ALL: &[Mutant] = mutants! {
     Storage::TombstoneDroppedEarly: "storage/torn-writes", 0, "same-states";
     Storage::BloomFalseNegative: "storage/torn-writes", 0, "same-states";
     Storage::ChecksumIgnoredInCompaction: "storage/compacted-rot", 22, "durability";
-    Storage::ScrubSkipsLastLevel: "storage/cold-rot", 27, "convergence";
+    Storage::ScrubSkipsLastLevel: "storage/cold-rot", 0, "convergence";
     Storage::CorruptBlockEndsStore: "storage/corrupt-all", 0, "keeps-data";
     Storage::RepairWithoutTombstones: "storage/corrupt-majority", 6, "durability";
     Storage::LossUncoversOldVersions: "storage/corrupt-single", 3, "linearizability";

@@ -244,7 +244,7 @@ impl Eventual {
             (
                 Some(Purpose::Client(_) | Purpose::Work(_)),
                 Err(ReadError::Corrupt(range) | ReadError::Lost(range)),
-            ) => self.refuse_as_corrupt(core, handle, &range),
+            ) if !planted!(DamageCalledOverload) => self.refuse_as_corrupt(core, handle, &range),
             (Some(Purpose::Pass(node, _)), Err(_)) => self.end_pass(core, node, false),
             (Some(Purpose::Hints(node)), Err(_)) => {
                 self.peers.get_mut(&node).into_iter().for_each(|it| it.is_handing_over = false);
