@@ -152,6 +152,16 @@ pub(crate) enum NodeError {
         /// The members with their addresses.
         members: String,
     },
+    /// Two nodes of one cluster were recovered. *No data was changed.*
+    #[error(
+        "both this node and the one at {address} come from 'kv-node recover', and each may have writes that the \
+         other lacks. This node does not serve while the other runs, and has kept its data. Choose one of them, and \
+         keep the other stopped; 'kv-node salvage' extracts its data"
+    )]
+    RecoveredTwice {
+        /// The other node.
+        address: kv_types::id::Address,
+    },
     /// Another copy of the data directory has gone further. *No data was changed.*
     #[error(
         "this data directory is a stale copy: {by} has heard from a more recent directory of {node}. This \
@@ -220,6 +230,7 @@ impl NodeError {
             | Self::Removed { .. }
             | Self::Stale { .. }
             | Self::StillRunning { .. }
+            | Self::RecoveredTwice { .. }
             | Self::NotMember { .. } => ExitCode::Config,
             Self::Recover { source: RecoverError::Open(_) | RecoverError::Write(_), .. } => {
                 ExitCode::Io

@@ -59,7 +59,7 @@ pub(crate) fn run(args: &RecoverArgs) -> Result<std::process::ExitCode, NodeErro
     say(&format!(
         "{node} is now the only member of its cluster, and has removed {lost}. Its last write is of {last_write}.\n\
          Start it as before, and add new nodes with empty data directories. Keep the old ones stopped.\n\
-         If users or permissions were removed shortly before the loss, check 'kv user list'."
+         Repeat any revocation of users or permissions that had not reached {node}."
     ));
     Ok(std::process::ExitCode::SUCCESS)
 }

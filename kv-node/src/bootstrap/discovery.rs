@@ -99,18 +99,11 @@ impl Discovery {
         let addresses = self.addresses.iter().cycle().skip(look * count).take(count).cloned();
         let asked: Vec<_> = addresses
             .map(|address| {
-                let hello = Hello::new(Some(self.identity.borrow().cluster_name.clone()), None);
+                let cluster_name: String = self.identity.borrow().cluster_name.clone();
                 let tls: Option<Tls> = self.tls.clone();
                 tokio::spawn(async move {
-                    let request = RequestFrame { correlation: 1, body: ClientRequest::Map };
-                    // `judge` compares the cluster id in the map.
-                    let pin = SharedPin::default();
-                    let asked = timeout(
-                        ANSWER_TIMEOUT,
-                        exchange((&address, tls.as_ref()), &pin, hello, request),
-                    )
-                    .await;
-                    (address, asked.unwrap_or(Err(AskError::Timeout)))
+                    let answer = ask_for_map(&address, cluster_name, tls.as_ref()).await;
+                    (address, answer)
                 })
             })
             .collect();
@@ -178,6 +171,19 @@ impl Discovery {
             );
         }
     }
+}
+
+/// Asks for the map as a client does. The caller must compare the cluster id in it.
+pub(super) async fn ask_for_map(
+    address: &Address,
+    cluster_name: String,
+    tls: Option<&Tls>,
+) -> Result<ReplyFrame, AskError> {
+    let hello = Hello::new(Some(cluster_name), None);
+    let request = RequestFrame { correlation: 1, body: ClientRequest::Map };
+    let pin = SharedPin::default();
+    let answer = timeout(ANSWER_TIMEOUT, exchange((address, tls), &pin, hello, request)).await;
+    answer.unwrap_or(Err(AskError::Timeout))
 }
 
 /// Returns true if the node has a leader to follow, or, without any shard, knows living members.

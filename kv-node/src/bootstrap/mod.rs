@@ -6,3 +6,4 @@ pub(crate) mod foreign_peers;
 pub(crate) mod founders;
 pub(crate) mod join;
 pub(crate) mod place;
+pub(crate) mod rivals;

@@ -371,13 +371,13 @@ pub(crate) struct DoctorArgs {
     pub(crate) skip_probe: bool,
 }
 
-/// A data directory that goes on alone.
+/// Options of `kv-node recover`.
 #[derive(Debug, ClapArgs)]
 pub(crate) struct RecoverArgs {
     /// Data directory of a stopped node.
     #[arg(long, value_name = "DIR")]
     pub(crate) data_dir: PathBuf,
-    /// Carry the recovery out. Without this, only show what it would do.
+    /// Perform the recovery. Without this, only show what it would do.
     #[arg(long)]
     pub(crate) yes: bool,
 }

@@ -25,6 +25,7 @@ use crate::bootstrap::foreign_peers::ForeignPeers;
 use crate::bootstrap::founders;
 use crate::bootstrap::join::Joiner;
 use crate::bootstrap::place::Place;
+use crate::bootstrap::rivals::RivalCheck;
 use crate::config::args::StartArgs;
 use crate::config::settings::Settings;
 use crate::error::NodeError;
@@ -159,8 +160,14 @@ impl BoundNode {
         let runtime = runtime()?;
         let result = runtime.block_on(async {
             let (mut signal, shutdown) = (std::pin::pin!(signal), self.shutdown.clone());
-            let Some(Assembled { executor, inbox, discovery, handovers, frontends: _frontends }) =
-                self.assemble(&mut signal).await?
+            let Some(Assembled {
+                executor,
+                inbox,
+                discovery,
+                rivals,
+                handovers,
+                frontends: _frontends,
+            }) = self.assemble(&mut signal).await?
             else {
                 return Ok(());
             };
@@ -173,6 +180,7 @@ impl BoundNode {
                 result = &mut ended => return result,
                 () = async { signal.await; shutdown.run(&handovers).await } => Ok(()),
                 error = final_verdict(discovery) => Err(error),
+                Ok(error) = rivals => Err(error),
             };
             drop(stop);
             ended.await.and(verdict)
@@ -334,6 +342,13 @@ impl BoundNode {
                 .publish(&access.at(crate::runtime::clock::unix_time().as_millis() as u64).into());
         }
         settings.bootstrap.warn_if_ignored(&recovered.identity);
+        let cluster_name: String = identity.borrow().cluster_name.clone();
+        let rivals = RivalCheck { cluster_name, tls: security.dialer().cloned() };
+        if let Some(map) = &recovered.identity.map {
+            rivals.check(map).await?;
+        }
+        let rivals =
+            tokio::spawn(rivals.watch(settings.address.clone(), recovered.identity.map.clone()));
         let discovery = Discovery {
             identity: identity.clone(),
             addresses: settings.member_addresses(&recovered.identity),
@@ -380,6 +395,7 @@ impl BoundNode {
             frontends,
             handovers: handover_sender,
             discovery: tokio::spawn(discovery.run(verdicts)),
+            rivals,
         }))
     }
 }
@@ -389,6 +405,7 @@ struct Assembled {
     executor: Executor,
     inbox: Inbox,
     discovery: JoinHandle<Option<NodeError>>,
+    rivals: JoinHandle<NodeError>,
     handovers: mpsc::Sender<watch::Sender<bool>>,
     /// The ports for other protocols close when this is dropped.
     frontends: oneshot::Sender<()>,

@@ -12,6 +12,7 @@ use kv_types::op::Value;
 use kv_types::rng::Rng;
 
 use super::log;
+use super::recovery::recover;
 
 /// A value of about 1.4 KB that does not compress well.
 pub(super) fn value(number: u32) -> String {
@@ -154,6 +155,32 @@ fn a_write_that_meets_a_block_without_another_copy_costs_only_its_key() {
     let mut doctor = build::kv_node();
     doctor.args(["doctor", "--skip-probe", "--data-dir"]).arg(cluster.data_dir(0));
     Run::new(doctor).exits(1).says("has given it up");
+}
+
+#[test]
+fn a_key_that_is_corrupt_on_every_replica_costs_only_its_block_after_a_recovery() {
+    let (mut cluster, _, tables) = stopped_with_tables(3);
+    for table in &tables {
+        let mut bytes = fs::read(table).unwrap();
+        let part = &value(2_000).into_bytes()[500..520];
+        let at = bytes.windows(part.len()).position(|it| it == part).unwrap();
+        bytes[at] ^= 1;
+        fs::write(table, bytes).unwrap();
+    }
+    (0..3).for_each(|at| cluster.restart(at));
+    cluster.wait_until_ready();
+    // This entry is committed, and no replica can apply it.
+    let hasty = cluster.client().with_deadline(Duration::from_secs(5));
+    let expected = kv_client::Expect::Value(Value::string(value(2_000)));
+    hasty.cas("k2000", expected, "new").unwrap_err();
+    doctor_says(&cluster, "'kv-node recover'");
+
+    (0..3).for_each(|at| cluster.stop(at));
+    recover(&cluster, 0, "recover --yes").succeeds();
+    cluster.restart(0);
+    let lost = unreadable(&cluster.client().with_deadline(Duration::from_secs(60)));
+    assert!(lost.contains(&"k2000".into()) && lost.len() <= 8, "{lost:?}");
+    cluster.kv("put k2000 new --timeout 30").succeeds();
 }
 
 /// A stopped cluster with the same keys in an eventual keyspace, and a flipped bit on each of its first nodes.

@@ -8,7 +8,7 @@ use kv_tests::{build, wait};
 
 use super::{log, unreplicated};
 
-fn recover(cluster: &Cluster, at: usize, options: &str) -> Run {
+pub(super) fn recover(cluster: &Cluster, at: usize, options: &str) -> Run {
     Run::new(build::kv_node()).line(options).arg("--data-dir").arg(cluster.data_dir(at))
 }
 
@@ -59,7 +59,7 @@ fn a_running_application_goes_on_with_the_survivor_and_the_lost_nodes_stay_out()
 }
 
 #[test]
-fn two_nodes_that_were_both_recovered_keep_their_data() {
+fn two_nodes_that_were_both_recovered_keep_their_data_and_never_both_serve() {
     let mut cluster = Cluster::start(3);
     (0..3).for_each(|at| cluster.stop(at));
     // The first one gets the newer map.
@@ -71,12 +71,19 @@ fn two_nodes_that_were_both_recovered_keep_their_data() {
     cluster.stop(2);
     cluster.restart(0);
     cluster.kv_via(&[0], "put another value --timeout 30").succeeds();
-    // It asks its seed for the map, because it hears from no other node.
     cluster.start_with(2, cluster.joining_command(2));
-    for _ in 0..10 {
-        cluster.kv_via(&[2], "get own --timeout 30").succeeds();
-        std::thread::sleep(Duration::from_millis(500));
-    }
+    wait::until("it refuses to serve", || log(&cluster, 2).contains("come from").then_some(()));
+    assert_eq!(cluster.node(2).wait().code(), Some(2));
+    assert!(!log(&cluster, 0).contains("come from"), "{}", log(&cluster, 0));
+    cluster.kill(2);
+
+    // A partition hides the other one at the start.
+    cluster.node(0).pause();
+    cluster.restart(2);
+    cluster.kv_via(&[2], "get own --timeout 30").succeeds();
+    cluster.node(0).send_signal("CONT");
+    let has_stopped = |at| log(&cluster, at).matches("come from").count() > usize::from(at == 2);
+    wait::until("one of them stops", || (has_stopped(0) || has_stopped(2)).then_some(()));
 }
 
 #[test]

@@ -34,7 +34,7 @@ impl Node {
             return;
         }
         // Two nodes were each recovered as the last one. Neither may give up its data for the other.
-        if held.is_some_and(|held| map.members.iter().any(|member| held.is_removed(member.id))) {
+        if held.is_some_and(|held| held.is_rival_of(&map)) {
             return;
         }
         if map.is_removed(self.core.config.id) {

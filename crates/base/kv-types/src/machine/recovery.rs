@@ -20,6 +20,18 @@ const INDEX_LEAP: u64 = 1 << 36;
 const EPOCH_LEAP: u64 = 1 << 20;
 
 impl ClusterMap {
+    /// Returns whether the cluster was ever recovered from one node. No log grows that long by itself.
+    pub fn is_recovered(&self) -> bool {
+        self.version.0 >= INDEX_LEAP
+    }
+
+    /// Returns whether two maps of one cluster have each removed a member of the other. Only two recoveries do that.
+    pub fn is_rival_of(&self, other: &Self) -> bool {
+        let has_removed =
+            |one: &Self, other: &Self| other.members.iter().any(|it| one.is_removed(it.id));
+        self.cluster == other.cluster && has_removed(self, other) && has_removed(other, self)
+    }
+
     /// The map in which `survivor` is the only member. `meta_index` is the end of its log of the meta group.
     #[must_use]
     pub fn with_only(mut self, survivor: NodeId, meta_index: LogIndex) -> Self {

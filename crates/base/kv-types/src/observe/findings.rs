@@ -216,7 +216,8 @@ impl Findings {
                 text += &format!("; it cannot apply the writes of {}", listed(&report.stalled));
             }
             let advice = "Check the drive. The node repairs the keys as soon as a replica with an intact copy is \
-                          reachable. If there is none, stop the node and use 'kv-node salvage', or restore a backup.";
+                          reachable. If there is none, stop all nodes and use 'kv-node recover' on one of them, or \
+                          restore a backup.";
             self.add((Critical, Topic::Damage), &[*node], text, advice);
         }
         if let Some(first) = report.lost.first() {
