@@ -102,9 +102,10 @@ pub(crate) enum NodeError {
     },
     /// The node was removed from its cluster. *Nothing was changed.*
     #[error(
-        "{node} was removed from the cluster and cannot rejoin under this id. The other members have its \
-         data, so delete its data directory; after 'kv-node recover', it may have writes that they lack. To \
-         reuse the machine, start the node with an empty directory and --join MEMBER"
+        "{node} was removed from the cluster and cannot rejoin under this id. If 'kv-node recover' removed it, it \
+         may have writes that the cluster lacks, which 'kv-node salvage' extracts. Otherwise the other members have \
+         its data, so delete its data directory. To reuse the machine, start the node with an empty directory and \
+         --join MEMBER"
     )]
     Removed {
         /// The id that the node had.
@@ -154,9 +155,9 @@ pub(crate) enum NodeError {
     },
     /// Two nodes of one cluster were recovered. *No data was changed.*
     #[error(
-        "both this node and the one at {address} come from 'kv-node recover', and each may have writes that the \
-         other lacks. This node does not serve while the other runs, and has kept its data. Choose one of them, and \
-         keep the other stopped; 'kv-node salvage' extracts its data"
+        "'kv-node recover' was run on two nodes of this cluster, and the node at {address} belongs to the other \
+         side. This node has stopped and kept its data, which may have writes that the other side lacks. Choose one \
+         side, and disable the other; 'kv-node salvage' extracts its data"
     )]
     RecoveredTwice {
         /// The other node.

@@ -228,6 +228,13 @@ pub enum Event {
         /// The member that has heard from a newer one.
         by: NodeId,
     },
+    /// Another node of the cluster was recovered as its last one too, and is running.
+    RivalFound {
+        /// The address of a member of that cluster.
+        address: Address,
+        /// True if this node must stop.
+        yields: bool,
+    },
     /// A second process of a member was turned away.
     TwinRefused {
         /// The member.

@@ -2,15 +2,17 @@
 //!
 //! Each of them has removed the other, so they never talk, and both would serve clients under the same cluster id. A
 //! node of a recovered cluster therefore asks the addresses of the removed members for their map: before it serves, and
-//! then periodically, in case a partition has hidden them. The smaller cluster stops, and keeps its data.
+//! then periodically, in case the other side starts later or was behind a partition.
+//!
+//! **What this leaves out:** two sides of which neither can reach the other's recovered node at its old address.
 
-use std::future::pending;
 use std::time::Duration;
 
 use kv_client::tls::Tls;
-use kv_types::cluster::ClusterMap;
-use kv_types::id::Address;
+use kv_types::cluster::{ClusterMap, RemovedMember};
+use kv_types::id::{Address, NodeId};
 use kv_types::wire::{ClientReply, ReplyFrame};
+use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
@@ -20,50 +22,56 @@ use crate::error::NodeError;
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Looks for another recovered cluster with the same id.
-#[derive(Clone, Debug)]
+#[derive(Debug)]
 pub(crate) struct RivalCheck {
+    /// The map with which the node has started.
+    pub(crate) map: ClusterMap,
     pub(crate) cluster_name: String,
     pub(crate) tls: Option<Tls>,
 }
 
 impl RivalCheck {
     /// # Errors
-    /// [`NodeError::RecoveredTwice`], if the node with this map must not serve.
-    pub(crate) async fn check(&self, own: &ClusterMap) -> Result<(), NodeError> {
-        if !own.is_recovered() {
-            return Ok(());
-        }
-        let mut answers: JoinSet<Option<(Address, ClusterMap)>> = JoinSet::new();
-        for removed in &own.removed {
-            let (this, address) = (self.clone(), removed.address.clone());
-            answers.spawn(async move { this.map_at(&address).await.map(|map| (address, map)) });
-        }
-        let mut maps = answers.join_all().await.into_iter().flatten();
-        let rival =
-            maps.find(|(_, map)| own.is_rival_of(map) && map.members.len() >= own.members.len());
-        rival.map_or(Ok(()), |(address, _)| Err(NodeError::RecoveredTwice { address }))
-    }
-
-    /// Repeats the check for the node at `own_address`, which has started with `first`, until it fails.
-    pub(crate) async fn watch(self, own_address: Address, first: Option<ClusterMap>) -> NodeError {
-        if !first.is_some_and(|map| map.is_recovered()) {
-            return pending().await;
-        }
-        loop {
-            sleep(CHECK_INTERVAL).await;
-            // The cluster may have grown since the start.
-            if let Some(own) = self.map_at(&own_address).await
-                && let Err(error) = self.check(&own).await
-            {
-                return error;
+    /// [`NodeError::RecoveredTwice`], if a rival that is at least as large serves already.
+    pub(crate) async fn check_before_serving(&self, me: NodeId) -> Result<(), NodeError> {
+        // Two nodes that start together time out on each other. The one with the higher id then asks again.
+        for below in [NodeId(u64::MAX), me] {
+            let mut rivals = self.find_rivals(below).await.into_iter();
+            let larger = rivals.find(|(_, map)| map.members.len() >= self.map.members.len());
+            if let Some((address, _)) = larger {
+                return Err(NodeError::RecoveredTwice { address });
             }
         }
+        Ok(())
     }
 
-    async fn map_at(&self, address: &Address) -> Option<ClusterMap> {
-        match ask_for_map(address, self.cluster_name.clone(), self.tls.as_ref()).await {
-            Ok(ReplyFrame { body: ClientReply::Map(view), .. }) => Some(view.map),
-            Ok(_) | Err(_) => None,
+    /// Hands the maps of rivals to the executor. The core knows the current members, and decides which side stops.
+    pub(crate) async fn watch(self, maps: mpsc::Sender<ClusterMap>) {
+        while !maps.is_closed() {
+            for (_, map) in self.find_rivals(NodeId(u64::MAX)).await {
+                _ = maps.send(map).await;
+            }
+            sleep(CHECK_INTERVAL).await;
         }
+    }
+
+    /// Asks at the addresses of the removed members with an id below this one.
+    async fn find_rivals(&self, below: NodeId) -> Vec<(Address, ClusterMap)> {
+        let mut answers: JoinSet<Option<(Address, ClusterMap)>> = JoinSet::new();
+        for RemovedMember { address, .. } in
+            self.map.removed.iter().filter(|it| it.id < below).cloned()
+        {
+            let (cluster_name, tls) = (self.cluster_name.clone(), self.tls.clone());
+            answers.spawn(async move {
+                match ask_for_map(&address, cluster_name, tls.as_ref()).await {
+                    Ok(ReplyFrame { body: ClientReply::Map(view), .. }) => {
+                        Some((address, view.map))
+                    }
+                    Ok(_) | Err(_) => None,
+                }
+            });
+        }
+        let maps = answers.join_all().await.into_iter().flatten();
+        maps.filter(|(_, map)| self.map.is_rival_of(map)).collect()
     }
 }

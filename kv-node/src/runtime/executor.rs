@@ -176,8 +176,8 @@ pub(crate) struct Executor {
     disk: Option<Disk>,
     /// Damage that makes a reopening necessary, if there is any.
     damage: Option<Reopen>,
-    /// The member that has found the data directory stale, which ends the process.
-    refused_by: Option<NodeId>,
+    /// An error that ends the process.
+    fatal: Option<NodeError>,
     links: Links,
     published: Published,
     /// Clients that wait for answers, with their shares of the budget for large requests.
@@ -237,7 +237,7 @@ impl Executor {
             clock,
             disk: Some(disk),
             damage: None,
-            refused_by: None,
+            fatal: None,
             links,
             published,
             waiting: SerialMap::default(),
@@ -267,7 +267,7 @@ impl Executor {
             self.copies.look(self.node.identity().node, map, self.node.zones());
         }
         self.begin()?;
-        while self.refused_by.is_none() {
+        while self.fatal.is_none() {
             self.run_disk(&mut inbox, &mut arrived).await;
             // The core has found damage in the last step and asked for a new store. No input may
             // reach the old node after that.
@@ -327,8 +327,7 @@ impl Executor {
         inbox.stored.close();
         self.store_runs(true);
         self.disk.into_iter().for_each(Disk::close);
-        self.refused_by
-            .map_or(Ok(()), |by| Err(NodeError::Stale { node: self.node.identity().node, by }))
+        self.fatal.map_or(Ok(()), Err)
     }
 
     /// The status for probes. A removed node has nothing to do with those that it last knew.
@@ -700,8 +699,15 @@ impl Executor {
                 tracing::error!(
                     "{me} is stopping: {by} reports that its data directory is a stale copy"
                 );
-                self.refused_by = Some(*by);
+                self.fatal = Some(NodeError::Stale { node: me, by: *by });
             }
+            Event::RivalFound { address, yields: true } => {
+                self.fatal = Some(NodeError::RecoveredTwice { address: address.clone() });
+            }
+            Event::RivalFound { address, yields: false } => tracing::error!(
+                "the node at {address} belongs to a second recovery of this cluster, and is told to stop. It may \
+                 have acknowledged writes that this cluster lacks; 'kv-node salvage' extracts them"
+            ),
             Event::TwinRefused { node, address } => tracing::error!(
                 "{me} rejected a second process of {node}, at {address}: it runs on a copy of that data \
                  directory. Stop that process"

@@ -13,7 +13,7 @@ use std::sync::Arc;
 
 use kv_client::tls::Tls;
 use kv_core::node::{Node, NodeConfig};
-use kv_types::cluster::Identity;
+use kv_types::cluster::{ClusterMap, Identity};
 use kv_types::id::NodeId;
 use kv_types::wire::LocalIdentity;
 use tokio::runtime::Runtime;
@@ -160,14 +160,8 @@ impl BoundNode {
         let runtime = runtime()?;
         let result = runtime.block_on(async {
             let (mut signal, shutdown) = (std::pin::pin!(signal), self.shutdown.clone());
-            let Some(Assembled {
-                executor,
-                inbox,
-                discovery,
-                rivals,
-                handovers,
-                frontends: _frontends,
-            }) = self.assemble(&mut signal).await?
+            let Some(Assembled { executor, inbox, discovery, handovers, frontends: _frontends }) =
+                self.assemble(&mut signal).await?
             else {
                 return Ok(());
             };
@@ -180,7 +174,6 @@ impl BoundNode {
                 result = &mut ended => return result,
                 () = async { signal.await; shutdown.run(&handovers).await } => Ok(()),
                 error = final_verdict(discovery) => Err(error),
-                Ok(error) = rivals => Err(error),
             };
             drop(stop);
             ended.await.and(verdict)
@@ -342,13 +335,12 @@ impl BoundNode {
                 .publish(&access.at(crate::runtime::clock::unix_time().as_millis() as u64).into());
         }
         settings.bootstrap.warn_if_ignored(&recovered.identity);
-        let cluster_name: String = identity.borrow().cluster_name.clone();
-        let rivals = RivalCheck { cluster_name, tls: security.dialer().cloned() };
-        if let Some(map) = &recovered.identity.map {
-            rivals.check(map).await?;
+        if let Some(map) = recovered.identity.map.clone().filter(ClusterMap::is_recovered) {
+            let cluster_name: String = identity.borrow().cluster_name.clone();
+            let rivals = RivalCheck { map, cluster_name, tls: security.dialer().cloned() };
+            rivals.check_before_serving(recovered.identity.node).await?;
+            tokio::spawn(rivals.watch(map_sender.clone()));
         }
-        let rivals =
-            tokio::spawn(rivals.watch(settings.address.clone(), recovered.identity.map.clone()));
         let discovery = Discovery {
             identity: identity.clone(),
             addresses: settings.member_addresses(&recovered.identity),
@@ -395,7 +387,6 @@ impl BoundNode {
             frontends,
             handovers: handover_sender,
             discovery: tokio::spawn(discovery.run(verdicts)),
-            rivals,
         }))
     }
 }
@@ -405,7 +396,6 @@ struct Assembled {
     executor: Executor,
     inbox: Inbox,
     discovery: JoinHandle<Option<NodeError>>,
-    rivals: JoinHandle<NodeError>,
     handovers: mpsc::Sender<watch::Sender<bool>>,
     /// The ports for other protocols close when this is dropped.
     frontends: oneshot::Sender<()>,

@@ -72,9 +72,8 @@ fn two_nodes_that_were_both_recovered_keep_their_data_and_never_both_serve() {
     cluster.restart(0);
     cluster.kv_via(&[0], "put another value --timeout 30").succeeds();
     cluster.start_with(2, cluster.joining_command(2));
-    wait::until("it refuses to serve", || log(&cluster, 2).contains("come from").then_some(()));
+    wait::until("it refuses to serve", || (stop_count(&cluster, 2) == 1).then_some(()));
     assert_eq!(cluster.node(2).wait().code(), Some(2));
-    assert!(!log(&cluster, 0).contains("come from"), "{}", log(&cluster, 0));
     cluster.kill(2);
 
     // A partition hides the other one at the start.
@@ -82,8 +81,28 @@ fn two_nodes_that_were_both_recovered_keep_their_data_and_never_both_serve() {
     cluster.restart(2);
     cluster.kv_via(&[2], "get own --timeout 30").succeeds();
     cluster.node(0).send_signal("CONT");
-    let has_stopped = |at| log(&cluster, at).matches("come from").count() > usize::from(at == 2);
-    wait::until("one of them stops", || (has_stopped(0) || has_stopped(2)).then_some(()));
+    wait::until("it stops again", || (stop_count(&cluster, 2) == 2).then_some(()));
+    cluster.kv_via(&[0], "get another --timeout 30").succeeds();
+}
+
+#[test]
+fn a_second_recovered_node_is_stopped_by_a_cluster_whose_addresses_it_does_not_know() {
+    let mut cluster = Cluster::start(3);
+    (0..3).for_each(|at| cluster.stop(at));
+    for at in [0, 1] {
+        recover(&cluster, at, "recover --yes").succeeds();
+    }
+    cluster.restart(1);
+    let joined = [cluster.start_another(true), cluster.start_another(true)];
+    cluster.wait_until_settled(3);
+    cluster.kill(1);
+    cluster.restart(0);
+    wait::until("it stops", || (stop_count(&cluster, 0) == 1).then_some(()));
+    cluster.kv_via(&joined, "put key value --timeout 30").succeeds();
+}
+
+fn stop_count(cluster: &Cluster, at: usize) -> usize {
+    log(cluster, at).matches("was run on two nodes").count()
 }
 
 #[test]

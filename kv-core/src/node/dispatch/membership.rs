@@ -4,7 +4,7 @@
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
-use kv_types::cluster::ClusterMap;
+use kv_types::cluster::{ClusterMap, Member};
 use kv_types::id::{LogIndex, NodeId, ShardId};
 use kv_types::storage::{HardState, RecoveredGroup, Reopen, StorageDamage, StorageReply};
 use kv_types::wire::{ClientReply, MapMessage, PeerFrame, PeerMessage, Refusal};
@@ -29,12 +29,11 @@ impl Node {
     /// Takes a map if it is newer than the known one.
     pub(super) fn learn_map(&mut self, map: ClusterMap) {
         self.maps.is_bootstrapped = true;
-        let held = self.core.map.as_ref();
-        if held.is_some_and(|held| held.cluster != map.cluster || held.version >= map.version) {
+        if self.check_rival(&map) {
             return;
         }
-        // Two nodes were each recovered as the last one. Neither may give up its data for the other.
-        if held.is_some_and(|held| held.is_rival_of(&map)) {
+        let held = self.core.map.as_ref();
+        if held.is_some_and(|held| held.cluster != map.cluster || held.version >= map.version) {
             return;
         }
         if map.is_removed(self.core.config.id) {
@@ -45,14 +44,32 @@ impl Node {
         self.core.touched.extend(self.core.replicas.keys().copied());
     }
 
+    /// Returns whether a map is that of a second recovery, and then sees to it that one of the two clusters stops.
+    /// Neither may take the other's map, and give up its data.
+    fn check_rival(&mut self, map: &ClusterMap) -> bool {
+        let Some(held) = self.core.map.as_ref().filter(|held| held.is_rival_of(map)) else {
+            return false;
+        };
+        let removed = map.members.iter().find(|member| held.is_removed(member.id));
+        let member: &Member = removed.expect("a rival has a member that this cluster has removed");
+        let yields: bool = held.yields_to(map);
+        let event = Event::RivalFound { address: member.address.clone(), yields };
+        self.core.outbox.push(Output::Event(event));
+        // It may know no address of this cluster.
+        if !yields {
+            map::send(&mut self.core, member.id);
+        }
+        true
+    }
+
     /// The driver has found this map at a member of some cluster. It had asked because this node
-    /// hears from no other.
+    /// hears from no other, or to look for a rival.
     pub(crate) fn on_found(&mut self, map: ClusterMap) {
         if let Phase::Forming(_) = self.core.phase {
             return formation::on_cluster_found(&mut self.core, &map);
         }
         let is_ours = self.core.map.as_ref().is_some_and(|held| held.cluster == map.cluster);
-        if !is_ours || !matches!(self.core.phase, Phase::Running) {
+        if !is_ours || !matches!(self.core.phase, Phase::Running) || self.check_rival(&map) {
             return;
         }
         let members = map.members.clone();
@@ -79,7 +96,11 @@ impl Node {
             return;
         }
         if self.core.map.as_ref().is_some_and(|map| map.is_removed(frame.from)) {
-            return map::send(&mut self.core, frame.from);
+            let is_rival = |message: &PeerMessage| matches!(message, PeerMessage::Map(MapMessage::Map(map)) if self.check_rival(map));
+            if !frame.messages.iter().any(is_rival) {
+                map::send(&mut self.core, frame.from);
+            }
+            return;
         }
         if frame.to != self.core.config.id {
             return;

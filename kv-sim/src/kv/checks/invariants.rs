@@ -180,6 +180,7 @@ impl Invariants {
             | Event::Repaired
             | Event::WipedNode
             | Event::Stale { .. }
+            | Event::RivalFound { .. }
             | Event::TwinRefused { .. }
             | Event::ClockJudged { .. }
             | Event::TimeStepped { .. }

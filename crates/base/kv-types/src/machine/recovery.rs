@@ -6,6 +6,7 @@
 
 use alloc::sync::Arc;
 use alloc::vec::Vec;
+use core::cmp::Reverse;
 
 use super::Machine;
 use crate::cluster::{ClusterMap, MemberState, ShardEntry};
@@ -30,6 +31,13 @@ impl ClusterMap {
         let has_removed =
             |one: &Self, other: &Self| other.members.iter().any(|it| one.is_removed(it.id));
         self.cluster == other.cluster && has_removed(self, other) && has_removed(other, self)
+    }
+
+    /// Returns whether this cluster stops for its rival. Exactly one of the two does: the smaller one, if there is one.
+    pub fn yields_to(&self, rival: &Self) -> bool {
+        let ids = |map: &Self| map.members.iter().map(|it| it.id).collect::<Vec<NodeId>>();
+        let rank = |map: &Self| (map.members.len(), Reverse(ids(map)));
+        rank(self) < rank(rival)
     }
 
     /// The map in which `survivor` is the only member. `meta_index` is the end of its log of the meta group.
