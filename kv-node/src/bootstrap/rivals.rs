@@ -19,7 +19,8 @@ use tokio::time::sleep;
 use crate::bootstrap::discovery::ask_for_map;
 use crate::error::NodeError;
 
-const CHECK_INTERVAL: Duration = Duration::from_secs(5);
+/// A rival that cannot find this cluster serves for about two of these.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Looks for another recovered cluster with the same id.
 #[derive(Debug)]
