@@ -302,7 +302,7 @@ pub fn run_one(args: &OneArgs) -> Result<()> {
     } else {
         Sizes { cache_bytes: data / 10, memtable_bytes }
     };
-    tell("memory_budget", mib(sizes.cache_bytes + 2 * memtable_bytes));
+    tell("memory_budget", mib(sizes.cache_bytes + 2 * sizes.memtable_bytes));
     let wants = |phase: &str| args.phases.is_empty() || args.phases.iter().any(|p| p == phase);
     let pool: Vec<u8> = (0..1 << 17).flat_map(|at: u64| mix(at).to_le_bytes()).collect();
     let open = |dir: PathBuf| -> Result<Run> {
