@@ -21,6 +21,9 @@ use crate::node::shared::Core;
 pub(super) struct Moves {
     /// The earlier placements of each keyspace.
     former: BTreeMap<KeyspaceId, Vec<Placement>>,
+    /// Those that may have come before this process, and the shortfall from which they follow.
+    inferred: BTreeMap<KeyspaceId, Vec<Placement>>,
+    inferred_shortfall: u32,
     /// The hosts that were removed before they had handed their keys over.
     given_up: BTreeSet<NodeId>,
     /// The replicas that each keyspace has gained, unless they are part of the shortfall.
@@ -32,7 +35,7 @@ pub(super) struct Moves {
 
 impl Moves {
     pub(super) fn former(&self, keyspace: KeyspaceId) -> impl Iterator<Item = &Placement> {
-        self.former.get(&keyspace).into_iter().flatten()
+        self.former.get(&keyspace).into_iter().chain(self.inferred.get(&keyspace)).flatten()
     }
 }
 
@@ -57,11 +60,17 @@ impl Eventual {
             // A new ring makes the next round dirty, so all hosts have compared their keys since.
             self.moves = Moves::default();
         } else if before.progress.round == 0 {
+            let shortfall: u32 = self.stored.progress.shortfall();
+            self.moves = Moves { shortfall, ..Moves::default() };
             self.infer_moves();
         } else if before.catalog.ring.epoch != self.epoch() {
             let lost_count = self.note_given_up(core);
             self.announce_shortfall(lost_count);
             self.note_placements(&before.catalog);
+        }
+        // Hints can keep the rounds dirty for long, and a process that started now would assume less.
+        if self.stored.progress.shortfall() < self.moves.inferred_shortfall {
+            self.infer_moves();
         }
     }
 
@@ -72,8 +81,8 @@ impl Eventual {
             let copies = keyspace.count(Setting::Replicas).saturating_sub(shortfall).max(1);
             (keyspace.id, possible_placements(&catalog.ring, copies).collect())
         };
-        let former = catalog.eventual().map(placements).collect();
-        self.moves = Moves { former, shortfall, ..Moves::default() };
+        self.moves.inferred = catalog.eventual().map(placements).collect();
+        self.moves.inferred_shortfall = shortfall;
     }
 
     /// Returns how many hosts have left the ring without handing their keys over.
@@ -149,7 +158,10 @@ impl Eventual {
         heard: &[NodeId],
     ) -> bool {
         planted!(NewReplicaReportsMissingKey, return false);
-        let Some(former) = self.moves.former.get(&keyspace) else { return false };
+        let mut former = self.moves.former(keyspace).peekable();
+        if former.peek().is_none() {
+            return false;
+        }
         let is_home = self.stored.catalog.homes(keyspace, shard).contains(&core.config.id);
         let is_missing = |node: &NodeId| {
             let Some(peer) = self.peers.get(node).filter(|_| !heard.contains(node)) else {
@@ -158,7 +170,7 @@ impl Eventual {
             // A pass brings a node only the shards of which it is a replica.
             !self.is_filled_by(core, peer) || !(is_home || peer.is_reachable(core.now))
         };
-        former.iter().any(|Placement { ring, replica_count }| {
+        former.any(|Placement { ring, replica_count }| {
             let mut replicas: Vec<NodeId> = ring.preference(shard);
             replicas.truncate(*replica_count as usize);
             replicas.retain(|node| !self.moves.given_up.contains(node));
