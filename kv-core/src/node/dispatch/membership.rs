@@ -96,7 +96,10 @@ impl Node {
             return;
         }
         if self.core.map.as_ref().is_some_and(|map| map.is_removed(frame.from)) {
-            let is_rival = |message: &PeerMessage| matches!(message, PeerMessage::Map(MapMessage::Map(map)) if self.check_rival(map));
+            let is_rival = |message: &PeerMessage| {
+                let PeerMessage::Map(MapMessage::Map(map)) = message else { return false };
+                self.check_rival(map)
+            };
             if !frame.messages.iter().any(is_rival) {
                 map::send(&mut self.core, frame.from);
             }
