@@ -25,7 +25,7 @@
 //! another segment or another node's directory is as damaged as one with a flipped bit. The header
 //! keeps its layout in every version: a batch of an unknown version can be told from damage.
 //!
-//! Version 8 adds [stamps](super::stamps), which count for the length, and has up to 71 bytes of padding.
+//! Version 8 adds [stamps], which count for the length, and has up to 71 bytes of padding.
 //!
 //! The content of a record is an enum of versions in the encoding of [`kv_types::codec`]. The rest
 //! depends on the type:
