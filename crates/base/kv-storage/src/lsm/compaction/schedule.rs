@@ -218,8 +218,7 @@ impl Schedule {
             [(Origin::Minor, self.minor.clone()), (Origin::Major, self.major.clone())]
         {
             let Some(merge) = merge else { continue };
-            // A merge may free nothing, so it leaves half of the space to the log and the flushes.
-            if self.admit(origin, 2 * merge.space_needed(version, inputs.options)) {
+            if self.admit(origin, room_for(&merge, inputs)) {
                 let drops_hidden: bool = origin == Origin::Minor && self.is_minor_collecting;
                 return Ok(Some(Task::Write(
                     Piece::of_merge(inputs, &merge, drops_hidden)?.into(),
@@ -288,13 +287,13 @@ impl Schedule {
     ) -> Result<Option<Task>, TreeError> {
         let version: &Version = &inputs.view.version;
         if !self.is_short_of_space(inputs.options) {
-            if self.minor.is_none() {
-                self.begin_minor(
-                    RunMerge::minor(version, table.meta.number + 1, self.major.as_ref()),
-                    true,
-                );
+            let merge = RunMerge::minor(version, table.meta.number + 1, self.major.as_ref());
+            if self.minor.is_none() && room_for(&merge, inputs) <= self.free_bytes {
+                self.begin_minor(merge, true);
             }
-            return self.merge_runs(inputs);
+            if let Some(task) = self.merge_runs(inputs)? {
+                return Ok(Some(task));
+            }
         }
         // One table at a time needs the least space, and none at all if a level is free for it.
         let oldest: &Arc<Table> = &version.level0[version.level0.len() - 1][0];
@@ -362,4 +361,9 @@ impl Schedule {
             _ => *merge = None,
         }
     }
+}
+
+/// The free space with which a merge may run. It may free nothing, so it leaves half to the log and the flushes.
+fn room_for(merge: &RunMerge, inputs: &Inputs<'_>) -> u64 {
+    2 * merge.space_needed(&inputs.view.version, inputs.options)
 }

@@ -134,6 +134,35 @@ fn a_full_disk_gets_the_space_of_deleted_keys_back() {
     assert!(table_bytes(&tree) < before * 17 / 20, "{} of {before}", table_bytes(&tree));
 }
 
+/// The schedule changes its method with the free space, and must leave no gap between the two.
+#[test]
+fn garbage_in_level_0_is_freed_with_any_amount_of_free_space() {
+    for (free_kib, level0_compact) in (80..700).step_by(20).flat_map(|it| [(it, 2), (it, 100)]) {
+        let disk = SimDisk::new();
+        let options = TreeOptions {
+            memtable_bytes: 1 << 20,
+            table_bytes: 4 << 10,
+            reserve_bytes: 64 << 10,
+            level0_compact,
+            level0_stop: 200,
+            ..small_options()
+        };
+        let (mut tree, _) = open_with(Arc::new(disk.clone()), options).unwrap();
+        for (version, value) in [(1, &VALUE[..]), (2, &TOMBSTONE[..])] {
+            for key in 0..KEYS {
+                tree.write(&[(stored_key(&scattered(key), version), value)]);
+                if (key + 1).is_multiple_of(KEYS / 5) {
+                    seal(&mut tree, version, version);
+                    while tree.flush_step(u64::MAX).unwrap().is_more_due {}
+                }
+            }
+        }
+        disk.set_capacity(Some(disk.used_space() + (free_kib << 10)));
+        collect(&mut tree, 2, Threshold::Third);
+        assert_eq!(table_bytes(&tree), 0, "{free_kib} KiB free, merges at {level0_compact} tables");
+    }
+}
+
 #[test]
 fn nothing_is_written_again_and_again_on_a_full_disk() {
     let disk = SimDisk::new();
