@@ -286,7 +286,10 @@ impl Schedule {
         live_bytes: u64,
     ) -> Result<Option<Task>, TreeError> {
         let version: &Version = &inputs.view.version;
-        if !self.is_short_of_space(inputs.options) {
+        // A merge that is given up leaves its first keys in two runs.
+        let has_begun: bool = self.minor.as_ref().is_some_and(|merge| !merge.resume_at.is_empty());
+        if has_begun || !self.is_short_of_space(inputs.options) {
+            self.is_minor_collecting |= has_begun;
             let merge = RunMerge::minor(version, table.meta.number + 1, self.major.as_ref());
             if self.minor.is_none() && room_for(&merge, inputs) <= self.free_bytes {
                 self.begin_minor(merge, true);

@@ -164,6 +164,30 @@ fn garbage_in_level_0_is_freed_with_any_amount_of_free_space() {
 }
 
 #[test]
+fn a_collection_on_a_full_disk_leaves_no_copies_of_a_merge_that_had_begun() {
+    let disk = SimDisk::new();
+    let options = TreeOptions {
+        memtable_bytes: 1 << 20,
+        table_bytes: 4 << 10,
+        reserve_bytes: 1 << 20,
+        ..small_options()
+    };
+    let (mut tree, _) = open_with(Arc::new(disk.clone()), options).unwrap();
+    for keys in [0..KEYS / 2, KEYS / 2..KEYS] {
+        keys.for_each(|key| tree.write(&[(stored_key(&scattered(key), 1), VALUE)]));
+        seal(&mut tree, 1, 1);
+        while tree.flush_step(u64::MAX).unwrap().is_more_due {}
+    }
+    disk.set_capacity(Some(disk.used_space() + (1 << 20)));
+    while tree.stats().counters.compaction_count < 3 {
+        tree.compact_step(1_000).unwrap();
+    }
+    tree.collect_garbage(Collection::of(Threshold::Always));
+    settle(&mut tree).unwrap();
+    assert_eq!(tree.stats().entry_count, u64::from(KEYS));
+}
+
+#[test]
 fn nothing_is_written_again_and_again_on_a_full_disk() {
     let disk = SimDisk::new();
     let mut tree: Tree = filled(&disk, small_options());
