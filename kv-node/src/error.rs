@@ -155,9 +155,9 @@ pub(crate) enum NodeError {
     },
     /// Two nodes of one cluster were recovered. *No data was changed.*
     #[error(
-        "'kv-node recover' was run on two nodes of this cluster, and the node at {address} belongs to the other \
-         side. This node has stopped and kept its data, which may have writes that the other side lacks. Choose one \
-         side, and disable the other; 'kv-node salvage' extracts its data"
+        "'kv-node recover' was run on two nodes of this cluster, and the other side, which was recovered at \
+         {address}, is running. This node has stopped and kept its data, which may have writes that the other \
+         side lacks. Choose one side and disable the other, whose data 'kv-node salvage' can extract"
     )]
     RecoveredTwice {
         /// The other node.

@@ -9,7 +9,7 @@
 use std::time::Duration;
 
 use kv_client::tls::Tls;
-use kv_types::cluster::{ClusterMap, RemovedMember};
+use kv_types::cluster::ClusterMap;
 use kv_types::id::{Address, NodeId};
 use kv_types::wire::{ClientReply, ReplyFrame};
 use tokio::sync::mpsc;
@@ -56,12 +56,9 @@ impl RivalCheck {
         }
     }
 
-    /// Asks at the addresses of the removed members with an id below this one.
     async fn find_rivals(&self, below: NodeId) -> Vec<(Address, ClusterMap)> {
         let mut answers: JoinSet<Option<(Address, ClusterMap)>> = JoinSet::new();
-        for RemovedMember { address, .. } in
-            self.map.removed.iter().filter(|it| it.id < below).cloned()
-        {
+        for address in addresses_to_ask(&self.map, below) {
             let (cluster_name, tls) = (self.cluster_name.clone(), self.tls.clone());
             answers.spawn(async move {
                 match ask_for_map(&address, cluster_name, tls.as_ref()).await {
@@ -74,5 +71,35 @@ impl RivalCheck {
         }
         let maps = answers.join_all().await.into_iter().flatten();
         maps.filter(|(_, map)| self.map.is_rival_of(map)).collect()
+    }
+}
+
+/// The addresses of the removed members with an id below this one. One that a current member has taken over is left
+/// out: that member may be starting too, or be this node, and would only let the question time out.
+fn addresses_to_ask(map: &ClusterMap, below: NodeId) -> Vec<Address> {
+    let removed = map.removed.iter().filter(|it| it.id < below).map(|it| it.address.clone());
+    removed.filter(|address| map.members.iter().all(|it| it.address != *address)).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use kv_types::cluster::{ClusterRecord, Member, MemberState};
+    use kv_types::id::{ClusterId, Incarnation, LogIndex};
+
+    use super::*;
+
+    #[test]
+    fn an_address_that_a_member_has_taken_over_is_not_asked() {
+        let member = |id: u64, address: &str| Member {
+            id: NodeId(id),
+            incarnation: Incarnation(id),
+            address: Address(address.into()),
+            state: MemberState::Active,
+        };
+        let members = vec![member(1, "a:1"), member(2, "b:1"), member(3, "c:1")];
+        let record = ClusterRecord { id: ClusterId(7), members, shard_count: 1, replica_count: 3 };
+        let mut map = kv_types::ring::initial_map(&record).with_only(NodeId(3), LogIndex(0));
+        map.members.push(member(4, "a:1"));
+        assert_eq!(addresses_to_ask(&map, NodeId(u64::MAX)), [Address("b:1".into())]);
     }
 }

@@ -705,7 +705,7 @@ impl Executor {
                 self.fatal = Some(NodeError::RecoveredTwice { address: address.clone() });
             }
             Event::RivalFound { address, yields: false } => tracing::error!(
-                "the node at {address} belongs to a second recovery of this cluster, and is told to stop. It may \
+                "a second recovery of this cluster, made at {address}, is running and is told to stop. It may \
                  have acknowledged writes that this cluster lacks; 'kv-node salvage' extracts them"
             ),
             Event::TwinRefused { node, address } => tracing::error!(
