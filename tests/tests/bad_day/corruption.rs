@@ -158,15 +158,38 @@ fn a_write_that_meets_a_block_without_another_copy_costs_only_its_key() {
 }
 
 #[test]
+fn a_collection_whose_update_meets_a_lost_element_fails_as_a_whole() {
+    let mut cluster = Cluster::builder(1).options(&["--memory", "512MiB"]).start();
+    let line = |number| format!("hash set big f{number} {}\n", value(number));
+    let fields: String = (0..1_000).map(line).collect();
+    cluster.kv("batch --timeout 60").input(fields).succeeds();
+    cluster.kv("put other value").succeeds();
+    cluster.kv("cluster compact").succeeds();
+    cluster.stop(0);
+    flip_value(&flushed_table(&cluster, 0), 500);
+    cluster.restart(0);
+    for line in ["hash set big f500 new", "hash get big f1"] {
+        let output = cluster.kv(line).line("--timeout 60").output();
+        let said = String::from_utf8(output.stderr).unwrap();
+        assert!(said.contains("lost") && said.contains("corruption"), "{line}: {said}");
+    }
+    cluster.kv("put big string").succeeds();
+    cluster.check_values(&[("big", Some("string")), ("other", Some("value"))]);
+}
+
+/// Flips a bit of a [`value`] in a table.
+fn flip_value(table: &Path, number: u32) {
+    let mut bytes = fs::read(table).unwrap();
+    let part = &value(number).into_bytes()[500..520];
+    let at = bytes.windows(part.len()).position(|it| it == part).unwrap();
+    bytes[at] ^= 1;
+    fs::write(table, bytes).unwrap();
+}
+
+#[test]
 fn a_key_that_is_corrupt_on_every_replica_costs_only_its_block_after_a_recovery() {
     let (mut cluster, _, tables) = stopped_with_tables(3);
-    for table in &tables {
-        let mut bytes = fs::read(table).unwrap();
-        let part = &value(2_000).into_bytes()[500..520];
-        let at = bytes.windows(part.len()).position(|it| it == part).unwrap();
-        bytes[at] ^= 1;
-        fs::write(table, bytes).unwrap();
-    }
+    tables.iter().for_each(|table| flip_value(table, 2_000));
     (0..3).for_each(|at| cluster.restart(at));
     cluster.wait_until_ready();
     // This entry is committed, and no replica can apply it.
