@@ -75,9 +75,14 @@ fn http_sets_a_ttl_in_an_eventual_keyspace() {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "needs root"]
 fn an_http_watch_delivers_a_commit_that_is_larger_than_its_budget() {
-    let cluster = Cluster::builder(1).frontends().options(&["--memory", "512MiB"]).start();
+    let mut cluster = Cluster::builder(1).frontends().options(&["--memory", "512MiB"]).prepare();
+    // Clients resend a read every second, so a node that other tests slow down beyond that never catches up.
+    let mut nice = std::process::Command::new("nice");
+    nice.args(["-n", "-15"]);
+    cluster.start_with(0, kv_tests::process::wrapped(nice, &cluster.command(0)));
+    cluster.wait_until_ready();
     cluster.kv("feed on").succeeds();
     let before = cluster.client().put("other", "1").unwrap();
     // The first value is text, which JSON makes six times as long, and the others are binary.
