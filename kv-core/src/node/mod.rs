@@ -71,6 +71,7 @@ use reads::at_leader::LeaderReads;
 use reads::at_replica::ReplicaReads;
 use repair::latent::LatentDamage;
 use repair::ranges::RangeRepair;
+use repair::thawing::Thawing;
 use replication::Replication;
 use rights::Rights;
 use schemas::Schemas;
@@ -106,6 +107,7 @@ pub struct Node {
     snapshots: Snapshots,
     latent_damage: LatentDamage,
     range_repair: RangeRepair,
+    thawing: Thawing,
     maps: Maps,
     moves: Moves,
     forwards: Forwards,
@@ -142,6 +144,7 @@ impl Node {
             snapshots: Snapshots::default(),
             latent_damage: LatentDamage::default(),
             range_repair: RangeRepair::default(),
+            thawing: Thawing::default(),
             maps: Maps::default(),
             moves: Moves::default(),
             forwards: Forwards::default(),

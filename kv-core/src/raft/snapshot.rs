@@ -76,7 +76,11 @@ impl Group {
 
     /// Returns whether a snapshot up to `last` has anything that this replica cannot get from its log.
     pub fn has_use_for(&self, last: LogId) -> bool {
-        last.index > if self.is_stalled { self.applied } else { self.hard_state.commit }
+        if self.is_stalled {
+            last.index >= self.applied
+        } else {
+            last.index > self.hard_state.commit
+        }
     }
 
     /// The store is about to install a snapshot. Returns false if this replica does not need it, or not yet.
@@ -103,7 +107,7 @@ impl Group {
     /// If no install up to `last` had begun.
     pub fn on_installed(&mut self, now: Instant, last: LogId, configuration: Configuration) {
         assert_eq!(self.installing.take(), Some(last), "what was begun is installed");
-        assert!(last.index > self.applied, "nothing is applied meanwhile");
+        assert!(last.index >= self.applied, "nothing is applied meanwhile");
         // Entries after the snapshot stay only if the log matches its last entry (paper 7).
         let mut is_here: bool = self.log.term_at(last.index) == Some(last.term);
         planted!(DivergentSuffixKept, is_here = self.log.term_at(last.index).is_some());

@@ -181,7 +181,9 @@ impl Disk {
             | StorageRequest::InstallSnapshot { .. }
             | StorageRequest::DropStaged { .. }
             | StorageRequest::CopyRange { .. }
-            | StorageRequest::RepairRange(_)
+            | StorageRequest::RepairRange { .. }
+            | StorageRequest::Yield { .. }
+            | StorageRequest::Thaw { .. }
             | StorageRequest::AbandonRange { .. }
             | StorageRequest::Measure { .. }
             | StorageRequest::EvictIfLarger(_)

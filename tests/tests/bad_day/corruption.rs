@@ -186,23 +186,53 @@ fn flip_value(table: &Path, number: u32) {
     fs::write(table, bytes).unwrap();
 }
 
-#[test]
-fn a_key_that_is_corrupt_on_every_replica_costs_only_its_block_after_a_recovery() {
+/// Three nodes with the same corrupt key, the first `running_count` of which have committed a write that needs it.
+fn stalled_on_one_key(running_count: usize) -> Cluster {
     let (mut cluster, _, tables) = stopped_with_tables(3);
     tables.iter().for_each(|table| flip_value(table, 2_000));
-    (0..3).for_each(|at| cluster.restart(at));
-    cluster.wait_until_ready();
-    // This entry is committed, and no replica can apply it.
+    (0..running_count).for_each(|at| cluster.restart(at));
+    cluster.kv("get k0 --timeout 60").succeeds();
     let hasty = cluster.client().with_deadline(Duration::from_secs(5));
     let expected = kv_client::Expect::Value(Value::string(value(2_000)));
     hasty.cas("k2000", expected, "new").unwrap_err();
-    doctor_says(&cluster, "'kv-node recover'");
+    cluster
+}
 
-    (0..3).for_each(|at| cluster.stop(at));
-    recover(&cluster, 0, "recover --yes").succeeds();
-    cluster.restart(0);
+fn has_lost_only_one_block(cluster: &Cluster) -> Vec<String> {
     let lost = unreadable(&cluster.client().with_deadline(Duration::from_secs(60)));
     assert!(lost.contains(&"k2000".into()) && lost.len() <= 8, "{lost:?}");
+    lost
+}
+
+#[test]
+fn a_key_that_is_corrupt_on_every_replica_costs_only_its_block() {
+    let mut cluster = stalled_on_one_key(2);
+    // The third node may have an intact copy, so nothing is given up without it.
+    doctor_says(&cluster, "cannot apply the writes");
+    std::thread::sleep(Duration::from_secs(8));
+    assert!((0..2).all(|at| !log(&cluster, at).contains("lost")), "{}", log(&cluster, 0));
+
+    cluster.restart(2);
+    (1..=3).for_each(|node| doctor_says(&cluster, &format!("n{node} has lost keys")));
+    let lost = has_lost_only_one_block(&cluster);
+    for at in 0..3 {
+        cluster.stop(at);
+        cluster.kv("get k0 --timeout 60").succeeds();
+        assert_eq!(has_lost_only_one_block(&cluster), lost, "without node {at}");
+        cluster.restart(at);
+    }
+    cluster.kv("put k2000 new --timeout 30").succeeds();
+    assert_eq!(cluster.kv("get k2000").succeeds().stdout.trim(), "new");
+}
+
+#[test]
+fn a_key_that_is_corrupt_on_all_remaining_replicas_costs_only_its_block_after_a_recovery() {
+    let mut cluster = stalled_on_one_key(2);
+    doctor_says(&cluster, "'kv-node recover'");
+    (0..2).for_each(|at| cluster.stop(at));
+    recover(&cluster, 0, "recover --yes").succeeds();
+    cluster.restart(0);
+    has_lost_only_one_block(&cluster);
     cluster.kv("put k2000 new --timeout 30").succeeds();
 }
 

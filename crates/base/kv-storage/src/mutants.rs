@@ -100,6 +100,16 @@ mutants! {
     LossUncoversOldVersions: "loss-uncovers-old-versions",
     /// A corrupt block that is still cached is given up as if it hid no older version.
     LossTrustsCache: "loss-trusts-cache",
+    /// A copy with a hole has the older versions that a corrupt block may hide.
+    HoleShowsOldVersions: "hole-shows-old-versions",
+    /// A copy with a hole has no key in it, not even those that its replica can read.
+    HoleOmitsIntactKeys: "hole-omits-intact-keys",
+    /// One of several replicas gives up rows and goes on applying entries.
+    LossWithoutFreezing: "loss-without-freezing",
+    /// After a restart, each table counts as being as new as the last flush, so intact copies seem too old.
+    TableAgesForgotten: "table-ages-forgotten",
+    /// A copy has the tombstones that stand for lost versions, so they hide the intact ones of other replicas.
+    LossSpreadsToCopies: "loss-spreads-to-copies",
     /// A key in a lost range reads as one that does not exist.
     LostKeyReadsAsAbsent: "lost-key-reads-as-absent",
     /// A compaction begins only if the disk has room for a second copy of all tables.

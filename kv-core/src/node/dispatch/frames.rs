@@ -13,7 +13,7 @@ use super::stamps;
 use crate::node::contact::confirm;
 use crate::node::members::{formation, gossip, handover, zones};
 use crate::node::reads::safe_time;
-use crate::node::repair::divergence;
+use crate::node::repair::{divergence, thawing};
 use crate::node::shared::phase::Phase;
 use crate::node::shared::waiting::ReplyTo;
 use crate::node::txn::finish;
@@ -97,7 +97,13 @@ impl Node {
                 RepairMessage::Size(size) => {
                     self.snapshots.eviction.on_size(&mut self.core, from, size)
                 }
-                RepairMessage::Copy(copy) => self.range_repair.on_copy(&mut self.core, copy),
+                RepairMessage::Copy(copy) => self.range_repair.on_copy(&mut self.core, from, copy),
+                RepairMessage::AskToYield(candidacy) => {
+                    thawing::on_candidacy(&mut self.core, candidacy)
+                }
+                RepairMessage::Yielded(candidacy) => {
+                    self.thawing.on_yielded(&mut self.core, from, candidacy)
+                }
                 RepairMessage::WantSnapshot(shard) => {
                     self.snapshots.requests.on_request(&mut self.core, from, shard)
                 }

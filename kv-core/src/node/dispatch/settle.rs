@@ -142,6 +142,7 @@ impl Node {
             return;
         }
         self.range_repair.ask(&mut self.core);
+        self.thawing.ask(&mut self.core);
         if let Some(damage) = ranges::needs_rebuild(&self.core) {
             self.latent_damage.on_found(&mut self.core, damage);
         }

@@ -79,6 +79,9 @@ impl Node {
             StorageReply::RangeCopied { to, copy } => {
                 self.answer_peer(to, RepairMessage::Copy(*copy))
             }
+            StorageReply::Yielded(candidacy) => {
+                self.answer_peer(candidacy.node, RepairMessage::Yielded(candidacy))
+            }
             StorageReply::Measured { to, size } => self.answer_peer(to, RepairMessage::Size(size)),
             StorageReply::IdentityStored { lock } => {
                 self.upgrade.lock = lock;

@@ -49,12 +49,6 @@ const COMPARE_HEARTBEATS: u32 = 3;
 /// Once per heartbeat, and when this node becomes a bad leader: hands leaderships to the nodes that
 /// should have them.
 pub(crate) fn balance_leaders(core: &mut Core, spreading: &Spreading) {
-    if !core.corruption.stalled.is_empty() {
-        // All replicas may be stalled. Each leader then stays for long enough to tell clients why.
-        let mut shards: Vec<ShardId> = led_since(core, SLOW_PAUSE);
-        shards.retain(|shard| core.corruption.stalled.contains(shard));
-        hand_over(core, shards);
-    }
     if core.disk.lacks_room() || core.is_stopping {
         hand_over(core, led_since(core, Duration::ZERO));
     } else if core.disk.keeps_stalling(core.now) {

@@ -7,14 +7,15 @@
 //! A replica whose *applies* need such rows is stalled. It hands its leadership over, and
 //! [asks for a snapshot](crate::node::snapshots).
 //!
+//! Rows that no member can supply are given up once all of them have answered, and the shard has to
+//! [thaw](super::thawing).
+//!
 //! Without another replica, the store [abandons](StorageRequest::AbandonRange) the rows. So it does with those of
 //! eventual keyspaces, which anti-entropy brings back.
 //!
 //! **What this leaves out:** more rows than fit into memory, and replicas that run release 0.5.0. For these, the node
-//! [gives up its whole store](super::latent). And rows that all of several replicas have lost are never abandoned,
-//! because the replicas would have to lose exactly the same ones.
+//! [gives up its whole store](super::latent).
 
-use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -47,8 +48,15 @@ pub(crate) struct RangeRepair {
 struct Fetch {
     asked_at: Option<Instant>,
     asked_count: usize,
-    /// An answer from a replica that is ahead, which waits until this one has applied as much.
-    early: Option<Box<RangeCopy>>,
+    /// The last answer of each replica, until that is asked again.
+    answers: BTreeMap<NodeId, Answer>,
+}
+
+#[derive(Debug)]
+struct Answer {
+    copy: RangeCopy,
+    /// True while it waits for this replica to apply as much.
+    is_early: bool,
 }
 
 impl RangeRepair {
@@ -89,6 +97,7 @@ impl RangeRepair {
         due.truncate(FETCHES_MAX.saturating_sub(waiting.len()));
         for rows in due {
             let sources: Vec<NodeId> = other_replicas(core, rows.shard)
+                .into_iter()
                 .filter(|it| core.can_repair(*it) == Some(true))
                 .collect();
             let fetch: &mut Fetch = self.fetches.entry(rows.clone()).or_default();
@@ -99,6 +108,8 @@ impl RangeRepair {
                 let request = StorageRequest::AbandonRange { range: rows.clone(), blocks_write };
                 core.outbox.push(Output::Store(request));
             } else if let Some(at) = fetch.asked_count.checked_rem(sources.len()) {
+                // The replica may be gone, and no rows must be given up then.
+                fetch.answers.retain(|from, answer| *from != sources[at] || answer.is_early);
                 let message = RepairMessage::Fetch(rows.clone());
                 core.outbox.send(sources[at], PeerMessage::Repair(message.into()));
             }
@@ -106,24 +117,35 @@ impl RangeRepair {
     }
 
     /// Another replica has sent rows.
-    pub(crate) fn on_copy(&mut self, core: &mut Core, copy: RangeCopy) {
+    pub(crate) fn on_copy(&mut self, core: &mut Core, from: NodeId, copy: RangeCopy) {
         let shard: ShardId = copy.range.shard;
         let Some(fetch) = self.fetches.get_mut(&copy.range) else { return };
         // A replica that is always a little behind would never reach the newest answer.
-        if fetch.early.as_ref().is_none_or(|early| copy.applied.index < early.applied.index) {
-            fetch.early = Some(copy.into());
+        if fetch.answers.get(&from).is_none_or(|answer| !answer.is_early) {
+            fetch.answers.insert(from, Answer { copy, is_early: true });
         }
         self.on_applied(core, shard);
     }
 
-    /// Hands the answers to the store that it has caught up with.
+    /// Hands the answers to the store that it has caught up with, or never will.
     pub(crate) fn on_applied(&mut self, core: &mut Core, shard: ShardId) {
         for (_, fetch) in self.fetches.iter_mut().filter(|(rows, _)| rows.shard == shard) {
             let Some(replica) = core.replicas.get(&shard) else { return };
-            if let Some(copy) = fetch.early.take_if(|it| it.applied.index <= replica.store_applied)
-            {
-                core.outbox.push(Output::Store(StorageRequest::RepairRange(copy)));
+            let mut is_any_new: bool = false;
+            for answer in fetch.answers.values_mut().filter(|answer| answer.is_early) {
+                answer.is_early = answer.copy.applied.index > replica.store_applied
+                    && !replica.group.is_stalled();
+                is_any_new |= !answer.is_early;
             }
+            if !is_any_new {
+                continue;
+            }
+            let due = |from: &NodeId| fetch.answers.get(from).filter(|answer| !answer.is_early);
+            let others: Vec<NodeId> = other_replicas(core, shard);
+            let copies: Vec<RangeCopy> =
+                others.iter().filter_map(due).map(|it| it.copy.clone()).collect();
+            let is_from_all: bool = copies.len() == others.len();
+            core.outbox.push(Output::Store(StorageRequest::RepairRange { copies, is_from_all }));
         }
     }
 }
@@ -131,7 +153,7 @@ impl RangeRepair {
 /// Corruption that only a rebuild of the whole store can repair.
 pub(crate) fn needs_rebuild(core: &Core) -> Option<StorageDamage> {
     let is_beyond_repair = |range: &&CorruptRange| {
-        let mut sources = other_replicas(core, range.rows.shard);
+        let mut sources = other_replicas(core, range.rows.shard).into_iter();
         // The store gives up eventual rows only in the newest format.
         let is_stuck: bool =
             range.rows.shard == ShardId::LOCAL && !is_only_copy(core, ShardId::LOCAL);
@@ -150,10 +172,10 @@ fn is_only_copy(core: &Core, shard: ShardId) -> bool {
         && (shard == ShardId::LOCAL || core.replicas.get(&shard).is_some_and(is_alone))
 }
 
-fn other_replicas(core: &Core, shard: ShardId) -> impl Iterator<Item = NodeId> {
+pub(super) fn other_replicas(core: &Core, shard: ShardId) -> Vec<NodeId> {
     let members =
         core.replicas.get(&shard).into_iter().flat_map(|it| it.group.configuration().members());
-    members.filter(|member| *member != core.config.id)
+    members.filter(|member| *member != core.config.id).collect()
 }
 
 /// Stops or resumes the applies of a shard, as the store has reported.

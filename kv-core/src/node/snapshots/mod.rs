@@ -402,13 +402,17 @@ impl Snapshots {
         let initial = core.initial_configuration(shard);
         let Some(replica) = core.replicas.get_mut(&shard) else { return false };
         let configuration = state.configuration.unwrap_or(initial);
+        // A stalled replica may get a snapshot of the very entry that it has applied last.
+        let is_released: bool = replica.group.floor() == last;
         replica.group.on_installed(core.now, last, configuration);
         mark!(SnapshotInstalled);
         replica.locking.install(state.transactions);
         replica.level = replica.level.max(state.level);
         replica.store_applied = last.index;
         replica.flushed = last.index;
-        core.outbox.push(Output::Store(StorageRequest::Release { shard, floor: last }));
+        if !is_released {
+            core.outbox.push(Output::Store(StorageRequest::Release { shard, floor: last }));
+        }
         core.touched.insert(shard);
         true
     }

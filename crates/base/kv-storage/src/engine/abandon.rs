@@ -1,4 +1,4 @@
-//! Giving up corrupt blocks of which no replica has a copy.
+//! Giving up corrupt blocks of a shard's only replica.
 //!
 //! As long as such blocks are there, compaction cannot pass them, and an entry that needs them stalls its shard. So
 //! they are replaced by tombstones over the older versions that they may have hidden, and the machine records their
@@ -13,15 +13,11 @@ use kv_types::op::Key;
 use kv_types::storage::{Entry, StorageDamage, StorageReply};
 use kv_types::wire::repair::RowRange;
 
-use super::repair::Repair;
+use super::repair::{CHECKSUM_CHECKS, Repair};
 use super::stored::Shard;
 use super::{Engine, damage_of};
 use crate::lsm::repair::Cause;
 use crate::lsm::{Tree, TreeError};
-
-/// The periodic checks, about one a second, for which wrong bytes and errors of the drive must last.
-const CHECKSUM_CHECKS: u64 = 4;
-const MEDIA_CHECKS: u64 = 64;
 
 /// Which corrupt blocks may be given up at once.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -48,11 +44,12 @@ impl Engine {
         };
         let Some(at) = self.repairs.open.iter().position(is_it) else { return };
         let (repair, machine): (&Repair, &Machine) = (&self.repairs.open[at], &shard.machine);
-        let checks_min: u64 = match repair.blocks.cause {
-            Cause::Checksum => CHECKSUM_CHECKS,
-            Cause::Media => MEDIA_CHECKS,
-            Cause::File if machine.is_refillable() => CHECKSUM_CHECKS,
-            Cause::File | Cause::Other => return,
+        let is_lasting: bool = match repair.blocks.cause {
+            Cause::Checksum | Cause::Media | Cause::Other => self.repairs.is_lasting(repair),
+            // Too much is at stake for an only copy.
+            Cause::Index | Cause::File => {
+                machine.is_refillable() && self.repairs.check_count >= CHECKSUM_CHECKS
+            }
         };
         // Eventual keys come back from the other nodes only after this.
         let is_eventual: bool = range.shard == ShardId::LOCAL;
@@ -61,7 +58,7 @@ impl Engine {
             || tree.is_compaction_blocked()
             || !self.repairs.stalled.is_empty();
         if is_needed
-            && self.repairs.check_count >= checks_min
+            && is_lasting
             && !repair.hides_too_much
             && (is_eventual || machine.level() >= FormatLevel::LOST_RANGES)
             && machine.can_lose(range)
@@ -164,25 +161,19 @@ impl Engine {
         which: Abandon,
         hidden: &mut Vec<(ShardId, Key)>,
     ) -> Result<(), StorageDamage> {
+        self.thaw(shard, self.applied(shard).index);
         self.tentative_until.insert(shard, LogIndex(u64::MAX));
-        let mut batch_size: usize = usize::MAX;
         loop {
             let applied: LogIndex = self.applied(shard).index;
             let rest: &[Entry] = &entries[entries.partition_point(|it| it.id.index <= applied)..];
             if rest.is_empty() {
                 return Ok(());
             }
-            if let StorageReply::Damaged(damage) =
-                self.apply(shard, &rest[..rest.len().min(batch_size)])
-            {
+            if let StorageReply::Damaged(damage) = self.apply(shard, rest) {
                 return Err(damage);
             }
             let Err(damage) = self.check_not_stalled(shard) else { continue };
-            if self.abandon_now(which, hidden).map_err(damage_of)? {
-                continue;
-            }
-            // A failed batch changes nothing, although its first entries may need no corrupt block.
-            if std::mem::replace(&mut batch_size, 1) == 1 {
+            if !self.abandon_now(which, hidden).map_err(damage_of)? {
                 return Err(damage);
             }
         }

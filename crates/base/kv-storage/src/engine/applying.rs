@@ -99,7 +99,7 @@ impl Engine {
                 self.interrupted.remove(&shard);
             }
         }
-        if self.is_evicted(shard) {
+        if self.state.shards.get(&shard).is_some_and(Shard::awaits_snapshot) {
             self.stall(shard);
             entries = &[];
         }
@@ -118,6 +118,7 @@ impl Engine {
                 || self.tentative_until.get(&shard).is_some_and(is_replayed);
             let place =
                 Place { shard, local_id: state.local_id, page_rows: tree.apply_page_rows() };
+            let burst: &[Entry] = entries;
             let result: Result<u64, TreeError> = if is_tentative {
                 apply_tentatively(tree, (place, &mut state.machine), &mut entries, &mut applied)
             } else {
@@ -136,7 +137,8 @@ impl Engine {
                 }
                 Err(_) => {
                     self.stall(shard);
-                    entries = &[];
+                    // Replicas that stall at the same entry must get equally far, to be of use to each other.
+                    entries = &burst[..burst.len() - entries.len() - 1];
                 }
             }
             if entries.is_empty() {

@@ -51,12 +51,4 @@ impl Engine {
         self.has_leftovers = true;
         self.stall(shard);
     }
-
-    /// Reports the shards that an earlier process has evicted.
-    pub(super) fn stall_evicted(&mut self) {
-        let evicted = self.state.shards.iter().filter(|(_, state)| state.is_evicted());
-        for shard in evicted.map(|(shard, _)| *shard).collect::<Vec<ShardId>>() {
-            self.stall(shard);
-        }
-    }
 }

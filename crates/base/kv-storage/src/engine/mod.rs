@@ -47,7 +47,9 @@
 
 mod abandon;
 mod applying;
+mod copies;
 mod eviction;
+mod freezing;
 mod garbage;
 mod outgoing;
 mod reading;
@@ -72,8 +74,8 @@ use kv_types::machine::{
 use kv_types::storage::{Entry, StorageDamage, StorageReply, StorageRequest};
 
 use crate::lsm::{
-    ClosedTree, Collection, Corruption, Threshold, Tree, TreeError, TreeOptions, TreeStats,
-    UnknownVersion,
+    AgeGroup, ClosedTree, Collection, Corruption, Threshold, Tree, TreeError, TreeOptions,
+    TreeStats, UnknownVersion,
 };
 use crate::mutants::Mutants;
 use crate::vfs::Vfs;
@@ -154,6 +156,7 @@ pub(crate) struct ClosedEngine {
     state: State,
     /// Local ids that were staged when the state was written. Their keys are of no use.
     leftovers: Vec<LocalShardId>,
+    ages: Vec<AgeGroup>,
     options: TreeOptions,
 }
 
@@ -161,14 +164,15 @@ impl ClosedEngine {
     /// Reads the applied state below the root of `vfs`. Changes nothing.
     pub(crate) fn read(vfs: Arc<dyn Vfs>, options: TreeOptions) -> Result<Self, TreeError> {
         let tree = ClosedTree::read(vfs, TREE_FOLDER, options)?;
-        let (state, leftovers) = stored::decode(tree.metadata()).map_err(|flaw| match flaw {
-            Flaw::Malformed => malformed("metadata that are none"),
-            Flaw::Unknown(format) => {
-                let file = format!("{TREE_FOLDER}/MANIFEST");
-                UnknownVersion { file, offset: 0, format }.into()
-            }
-        })?;
-        Ok(Self { tree, state, leftovers, options })
+        let (state, leftovers, ages) =
+            stored::decode(tree.metadata()).map_err(|flaw| match flaw {
+                Flaw::Malformed => malformed("metadata that are none"),
+                Flaw::Unknown(format) => {
+                    let file = format!("{TREE_FOLDER}/MANIFEST");
+                    UnknownVersion { file, offset: 0, format }.into()
+                }
+            })?;
+        Ok(Self { tree, state, leftovers, ages, options })
     }
 
     /// State of each shard that is or was here.
@@ -197,9 +201,10 @@ impl Engine {
     /// # Errors
     /// [`TreeError`]. *Nothing that was durable was changed.*
     pub(crate) fn open_closed(closed: ClosedEngine) -> Result<Self, TreeError> {
-        let ClosedEngine { tree, state, leftovers, options } = closed;
+        let ClosedEngine { tree, state, leftovers, ages, options } = closed;
         let (mut tree, _) = Tree::open_closed(tree)?;
         leftovers.iter().for_each(|staged| tree.range_delete(staged.0));
+        tree.set_ages(ages);
         tree.set_watermarks(state.watermarks([], options.mutants));
         // An earlier process may have ended before it had collected its garbage.
         tree.collect_garbage(Collection::of(Threshold::Third));
@@ -213,7 +218,7 @@ impl Engine {
         };
         engine.repairs.bytes_max = 2 * options.memtable_bytes;
         engine.find_corruption();
-        engine.stall_evicted();
+        engine.stall_waiting_shards();
         Ok(engine)
     }
 
@@ -285,8 +290,15 @@ impl Engine {
                 let copy = self.copy_range(range)?;
                 Some(StorageReply::RangeCopied { to: *to, copy: copy.into() })
             }
-            StorageRequest::RepairRange(copy) => {
-                self.take_copy(copy);
+            StorageRequest::RepairRange { copies, is_from_all } => {
+                self.take_copies(copies, *is_from_all);
+                None
+            }
+            StorageRequest::Yield { candidacy, own_id } => {
+                self.yield_to(candidacy, *own_id).then_some(StorageReply::Yielded(*candidacy))
+            }
+            StorageRequest::Thaw { shard, applied } => {
+                self.thaw(*shard, *applied);
                 None
             }
             StorageRequest::AbandonRange { range, blocks_write } => {

@@ -21,12 +21,9 @@
 use kv_types::id::{LogId, ShardId, Timestamp};
 use kv_types::machine::LocalShardId;
 use kv_types::storage::{SnapshotId, StorageDamage, StorageReply};
-use kv_types::wire::repair::{RangeCopy, RowRange};
 use kv_types::wire::snapshot::{History, RowsBuilder, SnapshotChunk};
 
 use super::Engine;
-use super::staging::stored_key;
-use super::stored::Shard;
 use crate::lsm::{ReadView, TreeError, Visit, Watermarks};
 
 /// Limit of open snapshots.
@@ -101,7 +98,8 @@ impl Outgoing {
 
     fn read_rows(&mut self, from: &[u8], sequence: u64) -> Result<SnapshotChunk, TreeError> {
         let mut rows = RowsBuilder::new(self.readable_from);
-        let next = read_page(&self.view, &self.watermarks, (from, None), &mut rows)?;
+        let next =
+            read_page((&self.view, &self.watermarks), (from, None), &mut rows, |_, _, _| true)?;
         let is_last = next.is_none();
         self.position = next.map_or(Position::End, Position::Rows);
         Ok(rows.seal(&self.id, sequence, is_last))
@@ -109,18 +107,20 @@ impl Outgoing {
 }
 
 /// Adds the versions of whole keys from `from` on, up to the key `last` or the end of the local id. Returns the next
-/// key if the chunk is full before that.
-fn read_page(
-    view: &ReadView,
-    watermarks: &Watermarks,
+/// key if the chunk is full before that. `is_known` gets each key and value with the newest timestamp at which that
+/// version would be read, and ends the key's versions if it returns false.
+pub(super) fn read_page(
+    (view, watermarks): (&ReadView, &Watermarks),
     (from, last): (&[u8], Option<&[u8]>),
     rows: &mut RowsBuilder,
+    is_known: impl Fn(&[u8], &[u8], Timestamp) -> bool,
 ) -> Result<Option<Vec<u8>>, TreeError> {
     let local_id: &[u8; LOCAL_ID_BYTES] = from.first_chunk().expect("a stored key has one");
     let to = (u32::from_be_bytes(*local_id) + 1).to_be_bytes();
     // The current key, and the versions of it that are to be sent.
     let (mut current, mut history) = (Vec::new(), History::default());
     let mut is_full = false;
+    let mut at: Timestamp = Timestamp::MAX;
     view.visit_versions((from, &to), watermarks, |key, value| {
         let (prefix, version) = split(key);
         if prefix != current {
@@ -131,9 +131,11 @@ fn read_page(
                 is_full = true;
                 return Visit::Nothing;
             }
-            (current, history) = (prefix.to_vec(), History::default());
+            (current, history, at) = (prefix.to_vec(), History::default(), Timestamp::MAX);
         }
-        let is_pushed = history.push(&key[LOCAL_ID_BYTES..], value, version);
+        let is_pushed =
+            is_known(prefix, value, at) && history.push(&key[LOCAL_ID_BYTES..], value, version);
+        at = Timestamp(version.0.saturating_sub(1));
         if is_pushed { Visit::Version } else { Visit::Key }
     })?;
     if !is_full && !history.is_empty() {
@@ -170,7 +172,8 @@ impl Engine {
     /// corrupt.
     fn pin(&mut self, id: SnapshotId) -> Option<Outgoing> {
         let tree = self.tree.as_ref()?;
-        if self.has_corrupt_blocks(id.shard) || self.is_evicted(id.shard) {
+        if self.has_corrupt_blocks(id.shard) || self.state.shards.get(&id.shard)?.awaits_snapshot()
+        {
             return None;
         }
         if !tree.is_active_empty() {
@@ -228,29 +231,6 @@ impl Engine {
         let is_retired =
             |it: StorageDamage| self.tree.as_ref().is_some_and(|tree| tree.is_retired(&it.file));
         error.damage().is_some_and(is_retired) || self.is_repairable(error)
-    }
-
-    /// Reads the first rows of a range, for another replica that has lost them. None if there are some, but not even
-    /// the first key can be read.
-    pub(super) fn copy_range(&mut self, range: &RowRange) -> Option<RangeCopy> {
-        let tree = self.tree.as_ref().filter(|_| self.damage.is_none())?;
-        let shard: &Shard = self.state.shards.get(&range.shard).filter(|it| !it.is_evicted())?;
-        let mut watermarks = Watermarks::everywhere(Timestamp::MAX);
-        watermarks.follow(shard.local_id.0, &shard.machine);
-        let from: Vec<u8> = stored_key(shard.local_id, &range.from);
-        let last: Option<Vec<u8>> = range.last.as_ref().map(|it| stored_key(shard.local_id, it));
-        let mut rows = RowsBuilder::new(shard.readable_from);
-        let next = read_page(tree.current(), &watermarks, (&from, last.as_deref()), &mut rows);
-        let applied: LogId = shard.machine.applied();
-        // Another replica may have the keys behind a corrupt block.
-        if next.is_err() {
-            self.find_corruption();
-        }
-        let is_last: bool = matches!(next, Ok(None));
-        (is_last || !rows.is_empty()).then(|| {
-            let chunk: SnapshotChunk = rows.seal(&RangeCopy::id(range.shard, applied), 0, is_last);
-            RangeCopy { range: range.clone(), applied, chunk }
-        })
     }
 
     /// Closes a snapshot, if it is open.

@@ -8,7 +8,7 @@
 //! of no use, and it needs a snapshot. That gives the shard a new local id, after which the blocks need none of its
 //! rows.
 //!
-//! If no replica can supply the rows, the node lets the engine [abandon](super::abandon) them.
+//! Rows that no replica can supply are given up, [together](super::copies) or [by the only one](super::abandon).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,17 +16,18 @@ use bytes::Bytes;
 use kv_types::id::ShardId;
 use kv_types::machine::Machine;
 use kv_types::storage::{StorageDamage, StorageReply};
-use kv_types::wire::repair::{CorruptRange, Corruption, RangeCopy, RowRange};
-use kv_types::wire::snapshot::ChunkContent;
+use kv_types::wire::repair::{CorruptRange, Corruption, RowRange};
 
 use super::Engine;
-use super::staging::{is_row, stored_key};
 use super::stored::Shard;
-use crate::lsm::repair::{Copy, CorruptBlocks, Rows};
-use crate::lsm::{Tree, TreeError};
+use crate::lsm::TreeError;
+use crate::lsm::repair::{Cause, CorruptBlocks, Rows};
 
 const LOCAL_ID_BYTES: usize = 4;
-const VERSION_BYTES: usize = 8;
+
+/// The periodic checks, about one a second, for which wrong bytes and errors of the drive must last.
+pub(super) const CHECKSUM_CHECKS: u64 = 4;
+const MEDIA_CHECKS: u64 = 64;
 
 /// The repairs under way.
 #[derive(Debug, Default)]
@@ -43,6 +44,8 @@ pub(super) struct Repairs {
     pub(super) bytes_max: u64,
     /// The periodic checks since the last finding.
     pub(super) check_count: u64,
+    /// The number of the seal whose flush makes all [freezing](super::freezing) so far durable.
+    pub(super) freezing_seal: u64,
 }
 
 #[derive(Debug)]
@@ -58,13 +61,21 @@ pub(super) struct Repair {
 }
 
 impl Repair {
+    /// The rows of a shard that are still missing.
     pub(super) fn range(&self, shard: ShardId, local_id: u32) -> CorruptRange {
+        let mut rows: RowRange = self.whole_range(shard, local_id);
+        if let Some(from) = self.missing.get(&local_id) {
+            rows.from = Bytes::copy_from_slice(&from[LOCAL_ID_BYTES..]);
+        }
+        CorruptRange { rows, damage: self.blocks.damage.clone() }
+    }
+
+    /// The rows of a shard that cannot be read until the repair is complete.
+    pub(super) fn whole_range(&self, shard: ShardId, local_id: u32) -> RowRange {
         let id: [u8; LOCAL_ID_BYTES] = local_id.to_be_bytes();
         let without_id = |key: &[u8]| key.strip_prefix(&id).map(Bytes::copy_from_slice);
-        let from: &[u8] = self.missing.get(&local_id).unwrap_or_else(|| self.blocks.bounds.start());
-        let from: Bytes = without_id(from).unwrap_or_default();
-        let rows = RowRange { shard, from, last: without_id(self.blocks.bounds.end()) };
-        CorruptRange { rows, damage: self.blocks.damage.clone() }
+        let from: Bytes = without_id(self.blocks.bounds.start()).unwrap_or_default();
+        RowRange { shard, from, last: without_id(self.blocks.bounds.end()) }
     }
 }
 
@@ -76,7 +87,7 @@ impl Repairs {
 
     /// Returns true if a repair waits for the seal with this number.
     pub(super) fn awaits_seal(&self, number: u64) -> bool {
-        self.open.iter().any(|repair| repair.seal == Some(number))
+        self.freezing_seal == number || self.open.iter().any(|repair| repair.seal == Some(number))
     }
 
     /// Returns true if a repair waits for a flush.
@@ -84,10 +95,24 @@ impl Repairs {
         self.open.iter().any(|repair| repair.seal.is_some())
     }
 
-    fn is_extensive(&self) -> bool {
+    /// Returns true if an error has outlasted so many retries that its blocks will not be readable again.
+    pub(super) fn is_lasting(&self, repair: &Repair) -> bool {
+        match repair.blocks.cause {
+            Cause::Checksum | Cause::Index => self.check_count >= CHECKSUM_CHECKS,
+            Cause::Media => self.check_count >= MEDIA_CHECKS,
+            Cause::File | Cause::Other => false,
+        }
+    }
+
+    pub(super) fn is_extensive(&self) -> bool {
         self.open.iter().map(|repair| repair.blocks.bytes()).sum::<u64>() > self.bytes_max
             || self.open.iter().any(|repair| repair.hides_too_much)
     }
+}
+
+/// Returns true if other nodes may yet supply the rows that a machine has lost.
+fn awaits_others(machine: &Machine) -> bool {
+    machine.is_refilling() || machine.is_frozen()
 }
 
 impl Engine {
@@ -176,52 +201,6 @@ impl Engine {
         stalled.and_then(cause).map_or(Ok(()), |repair| Err(repair.blocks.damage.clone()))
     }
 
-    /// Takes rows that another replica has sent, unless they are too old or too new.
-    pub(super) fn take_copy(&mut self, copy: &RangeCopy) {
-        let RangeCopy { range, applied, chunk } = copy;
-        let tree: Option<&Tree> = self.tree.as_ref().filter(|_| self.damage.is_none());
-        let Some((tree, shard)) = tree.zip(self.state.shards.get_mut(&range.shard)) else {
-            return;
-        };
-        let id: u32 = shard.local_id.0;
-        let Ok(ChunkContent::Rows { readable_from, rows }) =
-            chunk.open(&RangeCopy::id(range.shard, *applied), 0)
-        else {
-            return;
-        };
-        let is_too_new: bool = applied.index > shard.machine.applied().index;
-        if is_too_new
-            || self.repairs.is_extensive()
-            || !rows.iter().all(|row| is_row(row, shard.machine.newest()))
-        {
-            return;
-        }
-        let rows: Rows =
-            rows.into_iter().map(|row| (stored_key(shard.local_id, &row.key), row.value)).collect();
-        let next: Option<Vec<u8>> = rows.keys().next_back().filter(|_| !chunk.is_last).map(|key| {
-            // No version of the last key is as great, and no later key is smaller.
-            [&key[..key.len() - VERSION_BYTES], &[0xff; VERSION_BYTES + 1]].concat()
-        });
-        let to: Vec<u8> = next.clone().unwrap_or_else(|| (id + 1).to_be_bytes().into());
-        for repair in &mut self.repairs.open {
-            let is_asked: bool = repair.range(range.shard, id).rows == *range;
-            let Some(from) = repair.missing.get(&id).filter(|_| is_asked) else { continue };
-            let copy = Copy { from, to: &to, rows: &rows, applied: applied.index };
-            // An error has noted the older blocks that must be repaired first.
-            let Ok(Some(lost)) = tree.lost_rows(&repair.blocks, &copy) else { continue };
-            repair
-                .rows
-                .extend(lost.into_iter().map(|(key, it)| (key, Bytes::copy_from_slice(&it))));
-            shard.readable_from = shard.readable_from.max(readable_from);
-            match &next {
-                Some(next) => repair.missing.insert(id, next.clone()),
-                None => repair.missing.remove(&id),
-            };
-        }
-        self.find_corruption();
-        self.repairs.is_report_due = true;
-    }
-
     /// Goes on with the repairs after a step, and returns a report if anything has changed.
     pub(super) fn advance_repairs(&mut self) -> Option<StorageReply> {
         if !std::mem::take(&mut self.repairs.is_report_due) && self.repairs.open.is_empty() {
@@ -233,7 +212,7 @@ impl Engine {
         self.replace_complete_blocks();
         // The node must hear of a stall even if it is over, or it would not repeat the entries.
         let (state, repairs) = (&self.state, &mut self.repairs);
-        let is_affected = |it: &Shard| it.is_evicted() || repairs.affects(it.local_id.0);
+        let is_affected = |it: &Shard| it.awaits_snapshot() || repairs.affects(it.local_id.0);
         let is_over = |id: &&ShardId| !state.shards.get(id).is_some_and(is_affected);
         let over: Vec<ShardId> = repairs.stalled.iter().filter(is_over).copied().collect();
         repairs.stalled.retain(|id| !over.contains(id) || !repairs.reported.stalled.contains(id));
@@ -261,9 +240,14 @@ impl Engine {
         }
     }
 
+    /// The number of seals that are durable.
+    pub(super) fn flush_count(&self) -> u64 {
+        self.seal_count - self.sealed.len() as u64
+    }
+
     pub(super) fn replace_complete_blocks(&mut self) {
+        let flush_count: u64 = self.flush_count();
         let Some(tree) = &mut self.tree else { return };
-        let flush_count: u64 = self.seal_count - self.sealed.len() as u64;
         let is_durable = |repair: &mut Repair| repair.seal.is_some_and(|seal| seal <= flush_count);
         for Repair { blocks, rows, .. } in self.repairs.open.extract_if(.., is_durable) {
             tree.replace_blocks(&blocks, &rows);
@@ -273,13 +257,13 @@ impl Engine {
     }
 
     fn is_unrepaired(&self) -> bool {
-        let is_refilling = |shard: &Shard| shard.machine.is_refilling();
-        !self.repairs.open.is_empty() || self.state.shards.values().any(is_refilling)
+        let mut machines = self.state.shards.values().map(|shard| &shard.machine);
+        !self.repairs.open.is_empty() || machines.any(awaits_others)
     }
 
     fn lost_for_good(&self) -> impl Iterator<Item = &CorruptRange> {
         let machines = self.state.shards.values().map(|shard| &shard.machine);
-        machines.filter(|machine| !machine.is_refilling()).flat_map(Machine::lost)
+        machines.filter(|machine| !awaits_others(machine)).flat_map(Machine::lost)
     }
 
     fn corruption(&self) -> Corruption {
@@ -294,6 +278,7 @@ impl Engine {
             ranges,
             lost: self.lost_for_good().cloned().collect(),
             stalled: self.repairs.stalled.iter().copied().collect(),
+            frozen: self.candidates(),
             is_extensive: self.repairs.is_extensive(),
             is_unrepaired: self.is_unrepaired(),
         }

@@ -2,7 +2,8 @@
 //!
 //! ```text
 //! empty, or
-//!    1  version, 6
+//!    1  version, 6 or 7
+//!    4  in version 7: size of the ages of the tables, then those
 //!    4  next local id
 //!    4  how many local ids are staged, then 4 for each
 //!    4  how many shards were removed, then 4 for each
@@ -16,15 +17,20 @@
 //! ```
 //!
 //! All numbers are little endian. Staging does not survive a restart, so the staged keys are
-//! deleted when the tree is opened.
+//! deleted when the tree is opened. Release 0.5.0 reads only version 6, which stays until the upgrade is finalized.
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use kv_types::codec;
 use kv_types::id::{LogId, ShardId, Timestamp};
+use kv_types::level::FormatLevel;
 use kv_types::machine::{LocalShardId, Machine, UnknownFormat};
 use kv_types::tables::ShardMap;
 
-const VERSION: u8 = 6;
+use crate::lsm::AgeGroup;
+
+const WITHOUT_AGES: u8 = 6;
+const VERSION: u8 = 7;
 
 /// One shard's state, beside its keys and values.
 #[derive(Debug)]
@@ -93,9 +99,13 @@ impl State {
         removed.chain(self.shards.iter().map(held)).collect()
     }
 
-    /// The metadata, with the local ids that are staged.
-    pub(super) fn encode(&self, staged: &[LocalShardId]) -> Vec<u8> {
-        let mut out = vec![VERSION];
+    /// The metadata, with the local ids that are staged and the ages of the tables.
+    pub(super) fn encode(&self, staged: &[LocalShardId], ages: &[AgeGroup]) -> Vec<u8> {
+        let mut out = vec![WITHOUT_AGES];
+        if self.shards.values().any(|shard| shard.machine.level() >= FormatLevel::LOST_RANGES) {
+            let ages: Vec<u8> = codec::encode(&ages);
+            out = [&[VERSION][..], &count(ages.len()).to_le_bytes(), &ages].concat();
+        }
         let mut push = |number: u32| out.extend_from_slice(&number.to_le_bytes());
         push(self.next_local_id);
         push(count(staged.len()));
@@ -129,12 +139,17 @@ pub(super) enum Flaw {
     Unknown(UnknownFormat),
 }
 
-/// The state in metadata, and the local ids that were staged. Empty metadata belong to a tree that
-/// was never flushed.
-pub(super) fn decode(bytes: &[u8]) -> Result<(State, Vec<LocalShardId>), Flaw> {
-    let mut rest = match bytes {
+/// The state in metadata, the local ids that were staged, and the ages of the tables. Empty metadata belong to a tree
+/// that was never flushed.
+pub(super) fn decode(bytes: &[u8]) -> Result<(State, Vec<LocalShardId>, Vec<AgeGroup>), Flaw> {
+    let (mut rest, ages) = match bytes {
         [] => return Ok(Default::default()),
-        [VERSION, rest @ ..] => rest,
+        [WITHOUT_AGES, rest @ ..] => (rest, Vec::new()),
+        [VERSION, rest @ ..] => {
+            let mut rest: &[u8] = rest;
+            let ages: &[u8] = sized(&mut rest)?;
+            (rest, codec::decode(ages).map_err(|_| Flaw::Malformed)?)
+        }
         [version, ..] => {
             let format = UnknownFormat::version("metadata", (*version).into(), VERSION.into());
             return Err(Flaw::Unknown(format));
@@ -152,19 +167,22 @@ pub(super) fn decode(bytes: &[u8]) -> Result<(State, Vec<LocalShardId>), Flaw> {
         let shard = ShardId(number(&mut rest)?);
         state.shards.insert(shard, decode_shard(&mut rest)?);
     }
-    Ok((state, staged))
+    Ok((state, staged, ages))
 }
 
 fn decode_shard(rest: &mut &[u8]) -> Result<Shard, Flaw> {
     let local_id = LocalShardId(number(rest)?);
     let installed = LogId::new(long(rest)?, long(rest)?);
     let readable_from = Timestamp(long(rest)?);
-    let size = usize::try_from(number(rest)?).map_err(|_| Flaw::Malformed)?;
-    let (machine, behind) = rest.split_at_checked(size).ok_or(Flaw::Malformed)?;
-    *rest = behind;
+    let machine: &[u8] = sized(rest)?;
     let machine = Machine::decode(machine)
         .map_err(|_| Machine::unknown_format(machine).map_or(Flaw::Malformed, Flaw::Unknown))?;
     Ok(Shard { local_id, machine, installed, readable_from })
+}
+
+fn sized<'a>(rest: &mut &'a [u8]) -> Result<&'a [u8], Flaw> {
+    let size: usize = number(rest)? as usize;
+    rest.split_off(..size).ok_or(Flaw::Malformed)
 }
 
 fn number(rest: &mut &[u8]) -> Result<u32, Flaw> {

@@ -3,6 +3,7 @@
 
 mod chunks;
 mod exchange;
+mod overlap;
 mod repair;
 mod snapshot;
 mod transactions;
@@ -259,7 +260,7 @@ fn metadata_of_another_version_are_refused_with_the_reason() {
     drop(tree);
     let error = Engine::open(Arc::new(disk), small_options()).unwrap_err();
     let TreeError::UnknownVersion(version) = error else { panic!("{error:?}") };
-    let expected = "tree/MANIFEST holds metadata of version 1; this binary supports version 6";
+    let expected = "tree/MANIFEST holds metadata of version 1; this binary supports version 7";
     assert_eq!(version.to_string(), expected);
 }
 

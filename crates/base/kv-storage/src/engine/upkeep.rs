@@ -180,7 +180,8 @@ impl Engine {
     /// Seals the memtable, so that everything applied so far becomes durable as a whole.
     pub(super) fn seal(&mut self) {
         let staged: Vec<_> = self.staged.values().map(|staged| staged.local_id).collect();
-        let metadata = self.state.encode(&staged);
+        let ages = self.tree.as_ref().map(Tree::ages).unwrap_or_default();
+        let metadata = self.state.encode(&staged, &ages);
         let watermarks = self.state.watermarks(self.staged.values(), self.mutants);
         let applied = self.all_applied();
         let collection = self.take_collection();

@@ -43,6 +43,7 @@
 //! and indexes (they are in memory, about 2 % of the data), compaction by several
 //! threads, bulk loading of sorted entries.
 
+mod ages;
 mod backward;
 mod block;
 mod bloom;
@@ -75,6 +76,7 @@ mod verify;
 mod version;
 mod view;
 
+pub(crate) use ages::AgeGroup;
 pub(crate) use compaction::{Collection, Threshold};
 pub use debt::{Debt, Share};
 pub use error::{Corruption, TreeError, UnknownVersion};

@@ -81,15 +81,24 @@ impl CorruptBlocks {
     }
 }
 
-/// All readable versions of some keys of one local id, from another replica.
+/// All readable versions of some keys of one local id, from other replicas.
 pub(crate) struct Copy<'a> {
     /// The rows begin here.
     pub(crate) from: &'a [u8],
     /// They end before this, or with the corrupt blocks.
     pub(crate) to: &'a [u8],
     pub(crate) rows: &'a Rows,
-    /// The last entry that the replica had applied.
+    /// The last entry that they had applied.
     pub(crate) applied: LogIndex,
+    pub(crate) gaps: Gaps,
+}
+
+/// Where a key that a copy lacks will count as lost, not as deleted.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Gaps {
+    Nowhere,
+    InPlaces,
+    Everywhere,
 }
 
 impl Tree {
@@ -171,7 +180,19 @@ impl Tree {
         self.schedule.on_edit();
     }
 
-    /// The rows that a copy contributes to corrupt blocks; none if the copy is too old for that.
+    /// Returns whether corrupt blocks may have rows of entries after `applied`, so that such a copy is of no use.
+    pub(crate) fn is_too_old(
+        &self,
+        corrupt: &CorruptBlocks,
+        local_id: u32,
+        applied: LogIndex,
+    ) -> bool {
+        planted!(self.disk.options.mutants, RepairFromOlderCopy, return false);
+        applied < corrupt.table.applied(local_id)
+    }
+
+    /// The rows that a copy contributes to corrupt blocks; none if the runs below them are newer than the copy. It must
+    /// not be [too old](Self::is_too_old).
     ///
     /// # Errors
     /// [`TreeError`], if older runs cannot be read there either. *Nothing was changed.*
@@ -182,9 +203,9 @@ impl Tree {
     ) -> Result<Option<Rows>, TreeError> {
         let mutants = self.disk.options.mutants;
         let local_id: u32 = local_id_of(copy.from);
-        if copy.applied < corrupt.table.applied(local_id) && !planted!(mutants, RepairFromOlderCopy)
-        {
-            return Ok(None);
+        if copy.gaps != Gaps::Nowhere {
+            // As in `tombstones_for`.
+            self.view.cache.blocks.clear();
         }
         let older: Vec<Run> = self.runs_below(&corrupt.table);
         let below: BTreeMap<Vec<u8>, Row> = rows_below(corrupt, &older, copy)?;
@@ -207,11 +228,19 @@ impl Tree {
                 continue;
             }
             let Some(tombstone) = corrupt.key_above(prefix, version_of(key)) else { continue };
-            // A merge under way or a repair may have brought newer rows down there, which the copy has yet to get.
+            // A merge under way or a repair may have brought newer rows down there. The copy may be unable to read
+            // them, or have yet to get them.
+            if copy.gaps != Gaps::Nowhere
+                && self.view.get(prefix, Timestamp(version_of(&tombstone))).is_ok()
+            {
+                continue;
+            }
             let mut holders = older.iter().flat_map(|run| run.iter());
-            if holders.any(|it| {
-                it.meta.overlaps(prefix, prefix) && self.applied_in(it, local_id) > copy.applied
-            }) {
+            if copy.gaps != Gaps::Everywhere
+                && holders.any(|it| {
+                    it.meta.overlaps(prefix, prefix) && self.applied_in(it, local_id) > copy.applied
+                })
+            {
                 return Ok(None);
             }
             lost.entry(tombstone).or_insert_with(|| encode_value(None));

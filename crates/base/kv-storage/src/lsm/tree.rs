@@ -98,6 +98,7 @@ impl Tree {
         let clean_from = ids_deleted.iter().map(|id| (*id, disk.next_number)).collect();
         let mut tree = Self {
             view: ReadView {
+                skips_corrupt_blocks: false,
                 memtables: vec![Arc::new(Memtable::new(pool.clone()))],
                 version: Arc::new(version),
                 deleted: Arc::new(ids_deleted.clone()),

@@ -42,6 +42,7 @@ pub struct ReadView {
     pub(super) deleted: Arc<BTreeSet<u32>>,
     pub(super) cache: CacheAccess,
     pub(super) tombstones: Arc<TombstoneRanges>,
+    pub(super) skips_corrupt_blocks: bool,
 }
 
 /// Range and timestamp of a scan.
@@ -90,6 +91,11 @@ impl ReadView {
     /// Adds an entry that only this view sees, which must come from [`Tree::view_with_overlay`](super::Tree).
     pub(crate) fn write_to_overlay(&self, key: &[u8], value: &[u8]) {
         self.memtables[0].write(&[(key, value)]);
+    }
+
+    /// The view whose walks skip corrupt blocks, and so show the older versions that those may hide.
+    pub(crate) fn without_corrupt_blocks(&self) -> Self {
+        Self { skips_corrupt_blocks: true, ..self.clone() }
     }
 
     /// The view of the tables alone.
@@ -338,7 +344,11 @@ impl ReadView {
         for run in
             self.version.runs().filter(|run| stem.is_none_or(|stem| may_have_stem(run, stem)))
         {
-            let reader = Reader::Cached(&self.cache);
+            let reader: Reader<'_> = if self.skips_corrupt_blocks {
+                Reader::Intact(&self.cache)
+            } else {
+                Reader::Cached(&self.cache)
+            };
             sources.push(Source::Run(RunCursor::seek(run.clone(), reader, from)?));
         }
         Ok(Merge::new(sources))

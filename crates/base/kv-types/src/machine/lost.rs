@@ -5,7 +5,7 @@
 //! write that depends on the old value. Only a put brings the key back.
 //!
 //! The ranges are part of the machine, so they reach new replicas with its snapshot. They are the one part that does
-//! not come from the log, which is sound because only the sole replica of a shard adds any.
+//! not come from the log, so a replica that adds any must be the only one, or be [frozen](Machine::is_frozen).
 
 use alloc::sync::Arc;
 use alloc::vec::Vec;
@@ -33,6 +33,7 @@ pub(super) struct Lost {
     pub(super) refill: Refill,
     /// Their share of the ranges, as other hosts learn it.
     pub(super) eventual: Arc<Losses>,
+    pub(super) is_frozen: bool,
 }
 
 impl Lost {
@@ -92,7 +93,18 @@ impl Machine {
         self.ledger.lost.refill != Refill::Done
     }
 
-    /// Notes that the store has given up the rows of a range. No other replica may exist.
+    /// Returns whether the replica must apply nothing, because the others may have lost different rows. That ends with
+    /// a snapshot from one of them, or when all of them are frozen and let this one go on.
+    pub fn is_frozen(&self) -> bool {
+        self.ledger.lost.is_frozen
+    }
+
+    /// Sets [`Machine::is_frozen`].
+    pub fn set_frozen(&mut self, is_frozen: bool) {
+        self.ledger.lost.is_frozen = is_frozen;
+    }
+
+    /// Notes that the store has given up the rows of a range.
     pub fn lose(&mut self, range: CorruptRange) {
         let lost: &mut Lost = &mut self.ledger.lost;
         lost.count += 1;

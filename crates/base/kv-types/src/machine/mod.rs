@@ -216,7 +216,8 @@ impl Machine {
             .chain(self.ledger.zones.clone().map(Part::Zones))
             .chain(self.local.clone().map(Part::Local))
             .chain(
-                (self.ledger.lost.count > 0).then(|| Part::Lost(self.ledger.lost.clone().into())),
+                (self.ledger.lost.count > 0 || self.is_frozen())
+                    .then(|| Part::Lost(self.ledger.lost.clone().into())),
             )
             .chain(self.derived().map(Part::Derived))
             .chain(self.ledger.access.clone().map(Part::Access))

@@ -215,10 +215,16 @@ impl Findings {
             if !report.stalled.is_empty() {
                 text += &format!("; it cannot apply the writes of {}", listed(&report.stalled));
             }
-            let advice = "Check the drive. The node repairs the keys as soon as a replica with an intact copy is \
-                          reachable. If there is none, stop all nodes and use 'kv-node recover' on one of them, or \
-                          restore a backup.";
+            let advice = "Check the drive, and start the nodes that are down: the keys are repaired from any replica \
+                          that can read them, and are given up only once all have answered. If the other nodes are \
+                          gone for good, use 'kv-node recover' on one that is left, or restore a backup.";
             self.add((Critical, Topic::Damage), &[*node], text, advice);
+        }
+        if report.corrupt.is_empty() && !report.stalled.is_empty() {
+            let text = format!("{node} waits for a snapshot of {}", listed(&report.stalled));
+            let advice =
+                "It cannot apply writes meanwhile. If that lasts, start the nodes that are down.";
+            self.add((Warning, Topic::Damage), &[*node], text, advice);
         }
         if let Some(first) = report.lost.first() {
             let mut text: String = format!("{node} has lost keys that had no other copy: {first}");
@@ -230,7 +236,9 @@ impl Findings {
                           'kv-node salvage'.";
             self.add((Critical, Topic::Damage), &[*node], text, advice);
         }
-        if report.corruption_count > 0 && report.corrupt.is_empty() && report.lost.is_empty() {
+        let is_whole: bool =
+            report.corrupt.is_empty() && report.lost.is_empty() && report.stalled.is_empty();
+        if report.corruption_count > 0 && is_whole {
             let text = format!("{node} has repaired corruption on its disk since it started");
             self.add(
                 (Warning, Topic::Damage),

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use super::snapshot::{SnapshotChunk, SnapshotId};
 use crate::base::damage::StorageDamage;
-use crate::id::{KeyspaceId, LogId, LogIndex, ShardId};
+use crate::id::{KeyspaceId, LogId, LogIndex, NodeId, ShardId};
 use crate::keyspace::Catalog;
 use crate::machine::{LocalShardId, StoredKey};
 use crate::op::Key;
@@ -185,11 +185,13 @@ pub struct Corruption {
     pub ranges: Vec<CorruptRange>,
     /// The ranges that were given up, and that no other node can fill.
     pub lost: Vec<CorruptRange>,
-    /// The shards that apply nothing, because their next entries need such rows, or because they were evicted.
+    /// The shards that apply nothing, because their next entries need such rows, or they are evicted or frozen.
     pub stalled: Vec<ShardId>,
+    /// The shards that are durably [frozen](crate::machine::Machine::is_frozen), each with its last applied entry.
+    pub frozen: Vec<(ShardId, LogIndex)>,
     /// True if the rows would not fit into memory, so that only a rebuild of the whole store helps.
     pub is_extensive: bool,
-    /// True until the last corrupt block is replaced.
+    /// True until the last corrupt block is replaced, and no shard is frozen.
     pub is_unrepaired: bool,
 }
 
@@ -202,6 +204,12 @@ pub struct RangeCopy {
     pub applied: LogId,
     /// The rows, as chunk 0 of [`RangeCopy::id`]. It is the last one if they reach the end of the range.
     pub chunk: SnapshotChunk,
+    /// The parts of the range in which the replica is corrupt, so that rows may be missing.
+    pub holes: Vec<RowRange>,
+    /// The parts that it has [lost](crate::machine::Machine::lost).
+    pub lost: Vec<RowRange>,
+    /// True if the replica applies no entries, so that it will have no newer copy.
+    pub is_stalled: bool,
 }
 
 impl RangeCopy {
@@ -209,6 +217,19 @@ impl RangeCopy {
     pub fn id(shard: ShardId, applied: LogId) -> SnapshotId {
         SnapshotId { shard, last: applied, nonce: 0 }
     }
+}
+
+/// A [frozen](crate::machine::Machine::is_frozen) replica that wants to be the one that goes on.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Candidacy {
+    /// The shard.
+    pub shard: ShardId,
+    /// The node of the replica. Of two that have applied the same, the one with the lower id goes on.
+    pub node: NodeId,
+    /// The last entry that it has applied.
+    pub applied: LogIndex,
+    /// Tells the answers to this request from earlier ones.
+    pub nonce: u64,
 }
 
 /// The disk space that a replica takes.
@@ -225,7 +246,7 @@ pub struct ShardSize {
 /// Messages of a node with corrupt rows or a full disk, and the answers. Protocol 13 introduced them.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum RepairMessage {
-    /// Asks any replica for rows. One that cannot read them does not answer.
+    /// Asks any replica for rows. One that cannot read them answers only once its own errors have lasted.
     Fetch(RowRange),
     /// The answer.
     Copy(RangeCopy),
@@ -235,6 +256,10 @@ pub enum RepairMessage {
     AskSize(ShardId),
     /// The answer.
     Size(ShardSize),
+    /// Asks a replica to freeze, if it is stalled and has applied less.
+    AskToYield(Candidacy),
+    /// The answer, once that is durable.
+    Yielded(Candidacy),
 }
 
 impl RepairMessage {

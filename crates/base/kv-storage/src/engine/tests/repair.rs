@@ -8,23 +8,23 @@ use kv_types::wire::repair::{Corruption, RowRange};
 use super::*;
 use crate::mutants::{Mutant, finds};
 
-const SHARDS: [ShardId; 2] = [ShardId(1), ShardId(2)];
-const KEY_COUNT: u64 = 40;
+pub(super) const SHARDS: [ShardId; 2] = [ShardId(1), ShardId(2)];
+pub(super) const KEY_COUNT: u64 = 40;
 
 /// A replica of both shards.
-struct Replica {
+pub(super) struct Replica {
     disk: SimDisk,
-    engine: Engine,
+    pub(super) engine: Engine,
     options: TreeOptions,
-    corruption: Corruption,
+    pub(super) corruption: Corruption,
     /// The steps after each request. With few, a merge stays unfinished during the repair.
     pace: u64,
 }
 
-type Logs = BTreeMap<ShardId, Vec<Entry>>;
+pub(super) type Logs = BTreeMap<ShardId, Vec<Entry>>;
 
 impl Replica {
-    fn new(mutants: Mutants) -> Self {
+    pub(super) fn new(mutants: Mutants) -> Self {
         // The store flushes only when the test says so.
         let options = TreeOptions {
             memtable_bytes: 1 << 20,
@@ -40,13 +40,13 @@ impl Replica {
         Self { disk, engine, options, corruption: Corruption::default(), pace: u64::MAX }
     }
 
-    fn reopen(&mut self) {
+    pub(super) fn reopen(&mut self) {
         self.engine = Engine::open(Arc::new(self.disk.clone()), self.options).unwrap();
         self.corruption = Corruption::default();
     }
 
     /// Applies the entries that it lacks, up to `lag` before the end.
-    fn follow(&mut self, logs: &Logs, lag: usize) {
+    pub(super) fn follow(&mut self, logs: &Logs, lag: usize) {
         for (shard, log) in logs {
             let applied = self.engine.applied(*shard).index.0 as usize;
             let entries = log.get(applied..log.len().saturating_sub(lag)).unwrap_or_default();
@@ -54,7 +54,7 @@ impl Replica {
         }
     }
 
-    fn work(&mut self, step_count: u64) {
+    pub(super) fn work(&mut self, step_count: u64) {
         for _ in 0..step_count {
             if !self.engine.is_work_due() {
                 return;
@@ -73,7 +73,7 @@ impl Replica {
         names.into_iter().map(|name| format!("{TREE_FOLDER}/{name}")).collect()
     }
 
-    fn rot(&mut self, rng: &mut Rng) {
+    pub(super) fn rot(&mut self, rng: &mut Rng) {
         let tables = self.tables();
         let path = &tables[rng.below(tables.len() as u64) as usize];
         let size = self.disk.open(path).unwrap().size().unwrap();
@@ -81,7 +81,7 @@ impl Replica {
         let _ = self.disk.rot(path, rng.below(size.max(1)), 3);
     }
 
-    fn scrub(&mut self) {
+    pub(super) fn scrub(&mut self) {
         for _ in 0..2 {
             while self.engine.scrub(1 << 20).bytes_read > 0 {}
         }
@@ -91,7 +91,8 @@ impl Replica {
     fn fetch(&mut self, range: RowRange, source: &mut Self) {
         let request = StorageRequest::CopyRange { to: NodeId(1), range };
         if let Some(StorageReply::RangeCopied { copy, .. }) = source.engine.execute(&request) {
-            self.engine.execute(&StorageRequest::RepairRange(copy));
+            self.engine
+                .execute(&StorageRequest::RepairRange { copies: vec![*copy], is_from_all: false });
         }
         self.work(self.pace);
     }
@@ -102,7 +103,12 @@ impl Replica {
         }
     }
 
-    fn get(&mut self, shard: ShardId, number: u64, at: u64) -> Result<Answer, ReadError> {
+    pub(super) fn get(
+        &mut self,
+        shard: ShardId,
+        number: u64,
+        at: u64,
+    ) -> Result<Answer, ReadError> {
         let (query, timestamp) = (Query::Get { key: numbered(number) }, Timestamp(at));
         let read =
             Read { handle: RequestHandle(1), shard, at_least: LogIndex(0), timestamp, query };
@@ -134,7 +140,7 @@ fn numbered(number: u64) -> Key {
     key(0, format!("key-{number:02}").as_bytes())
 }
 
-fn append(logs: &mut Logs, rng: &mut Rng, count: u64) {
+pub(super) fn append(logs: &mut Logs, rng: &mut Rng, count: u64) {
     for _ in 0..count {
         let log = logs.entry(SHARDS[rng.below(2) as usize]).or_default();
         let index = log.len() as u64 + 1;
@@ -276,7 +282,7 @@ fn replicas_that_are_corrupt_in_different_places_repair_each_other() {
 }
 
 #[test]
-fn an_entry_that_needs_a_corrupt_block_stalls_only_its_shard_and_changes_nothing() {
+fn an_entry_that_needs_a_corrupt_block_stalls_only_its_shard_right_before_it() {
     let mut logs = Logs::new();
     let [mut victim, mut behind, mut intact] = with_one_table(&mut logs);
     rot_key(&victim, 5);
@@ -298,7 +304,9 @@ fn an_entry_that_needs_a_corrupt_block_stalls_only_its_shard_and_changes_nothing
     victim.engine.apply(SHARDS[0], &logs[&SHARDS[0]][42..]);
     victim.work(u64::MAX);
     assert_eq!(victim.corruption.stalled, [SHARDS[0]]);
-    assert_eq!(SHARDS.map(|shard| victim.engine.applied(shard).index.0), [40, 42]);
+    assert_eq!(SHARDS.map(|shard| victim.engine.applied(shard).index.0), [41, 42]);
+    behind.follow(&logs, 2);
+    assert_eq!(victim.get(SHARDS[0], 5, 99).ok(), None);
     assert_eq!(victim.get(SHARDS[0], 30, 99), behind.get(SHARDS[0], 30, 99));
 
     intact.follow(&logs, 0);
@@ -323,7 +331,7 @@ fn abandon(replica: &mut Replica) {
     }
 }
 
-fn raise_level(logs: &mut Logs) {
+pub(super) fn raise_level(logs: &mut Logs) {
     let payload: Bytes = Command::Level(FormatLevel::NEWEST).encode().into();
     let first = Entry { id: LogId::new(1, 1), payload };
     logs.extend(SHARDS.map(|shard| (shard, vec![first.clone()])));

@@ -21,6 +21,8 @@ pub(crate) type Run = Arc<Vec<Arc<Table>>>;
 pub(crate) enum Reader<'a> {
     /// The cache, which also takes blocks that it did not have.
     Cached(&'a CacheAccess),
+    /// The same, but a corrupt block counts as empty.
+    Intact(&'a CacheAccess),
     /// The disk, many blocks at once and past the cache: a compaction needs each only once.
     Streaming(VecDeque<Bytes>),
 }
@@ -115,6 +117,10 @@ impl<'a> RunCursor<'a> {
             };
             let block: Bytes = match &mut self.reader {
                 Reader::Cached(cache) => table.cached_block(self.block, cache)?,
+                Reader::Intact(cache) => match table.cached_block(self.block, cache) {
+                    Err(error) if error.damage().is_some() => Bytes::new(),
+                    result => result?,
+                },
                 Reader::Streaming(ahead) => {
                     if ahead.is_empty() {
                         ahead.extend(table.span(self.block, SPAN_BYTES)?);

@@ -25,7 +25,9 @@ pub(crate) enum Cause {
     Checksum,
     /// The drive reports an error, as for a bad sector.
     Media,
-    /// The file is truncated or missing, or lacks its index. Somebody may yet put it back.
+    /// The index is corrupt too, so the block stands for the rest of the file.
+    Index,
+    /// The file is truncated or missing. Somebody may yet put it back.
     File,
     /// Another error, such as too many open files.
     Other,
@@ -79,13 +81,21 @@ impl Table {
         let Some(damage) = error.damage() else { return };
         let mut state: MutexGuard<'_, State> = self.damage_state();
         let has_no_filter: bool = self.footer.filter_at == self.footer.index_at;
-        let cause: Cause = if has_no_filter { Cause::File } else { Cause::of(error) };
+        let cause: Cause = match Cause::of(error) {
+            cause if !has_no_filter => cause,
+            Cause::Checksum if self.has_full_size() => Cause::Index,
+            _ => Cause::File,
+        };
         let is_known: bool = block
             .is_some_and(|block| state.corrupt.insert(block, (damage.clone(), cause)).is_some());
         if !is_known {
             state.unsurveyed.get_or_insert(damage);
         }
         self.damage.is_any.store(true, Ordering::Release);
+    }
+
+    fn has_full_size(&self) -> bool {
+        self.file.as_ref().is_some_and(|file| file.size().is_ok_and(|it| it >= self.meta.size))
     }
 
     pub(super) fn replacement(&self, block: usize) -> Option<Bytes> {

@@ -192,6 +192,11 @@ impl Table {
         self.applied.get_or_init(|| Arc::clone(applied));
     }
 
+    /// The bound of [`Table::limit_applied`].
+    pub(super) fn all_applied(&self) -> Option<&AppliedIndexes> {
+        self.applied.get()
+    }
+
     /// The last entry of a local id whose rows the table may have.
     pub(super) fn applied(&self, local_id: u32) -> LogIndex {
         let of_id = |all: &AppliedIndexes| all.get(&local_id).copied().unwrap_or_default();

@@ -38,7 +38,7 @@ use crate::id::{AppendId, LogId, LogIndex, NodeId, RequestHandle, ShardId, Times
 use crate::level::FormatLevel;
 use crate::machine::{Query, Summary, Transactions};
 use crate::read::Answer;
-use crate::wire::repair::{CorruptRange, Corruption, RangeCopy, RowRange, ShardSize};
+use crate::wire::repair::{Candidacy, CorruptRange, Corruption, RangeCopy, RowRange, ShardSize};
 use crate::wire::snapshot::{ChunkRefusal, SnapshotChunk};
 
 pub use crate::base::damage::StorageDamage;
@@ -157,8 +157,28 @@ pub enum StorageRequest {
         /// The rows.
         range: RowRange,
     },
-    /// Take rows of another replica in place of corrupt ones. If they are of use, [`StorageReply::Corruption`] follows.
-    RepairRange(Box<RangeCopy>),
+    /// Take rows of other replicas in place of corrupt ones. If they are of use, [`StorageReply::Corruption`] follows.
+    RepairRange {
+        /// Copies of one range.
+        copies: Vec<RangeCopy>,
+        /// True if each other member has sent one, so that the store may give up the rows that none has.
+        is_from_all: bool,
+    },
+    /// Freeze a shard if it is stalled behind a candidate. Answered by [`StorageReply::Yielded`] if that is durable
+    /// already.
+    Yield {
+        /// The other replica.
+        candidacy: Candidacy,
+        /// This node.
+        own_id: NodeId,
+    },
+    /// Let a frozen shard go on, because all other members have yielded. [`StorageReply::Corruption`] follows.
+    Thaw {
+        /// The shard.
+        shard: ShardId,
+        /// Its last applied entry, as the others were told.
+        applied: LogIndex,
+    },
     /// No replica can supply these corrupt rows, so the store may [give them up](crate::machine::Machine::lose). It
     /// does when they keep failing and hold something up, and [`StorageReply::Corruption`] follows.
     AbandonRange {
@@ -189,6 +209,8 @@ impl StorageRequest {
             | Self::OpenSnapshot { shard, .. }
             | Self::DropStaged { shard }
             | Self::Measure { shard, .. }
+            | Self::Yield { candidacy: Candidacy { shard, .. }, .. }
+            | Self::Thaw { shard, .. }
             | Self::EvictIfLarger(ShardSize { shard, .. })
             | Self::RemoveShard { shard } => Some(*shard),
             Self::Read(read) => Some(read.shard),
@@ -197,7 +219,7 @@ impl StorageRequest {
             | Self::StageChunk { id, .. }
             | Self::InstallSnapshot { id } => Some(id.shard),
             Self::CopyRange { range, .. } | Self::AbandonRange { range, .. } => Some(range.shard),
-            Self::RepairRange(copy) => Some(copy.range.shard),
+            Self::RepairRange { copies, .. } => Some(copies.first()?.range.shard),
             Self::Append(_) | Self::Release { .. } | Self::StoreIdentity(_) | Self::Compact => None,
         }
     }
@@ -304,6 +326,8 @@ pub enum StorageReply {
     Interrupted(StorageDamage),
     /// The corruption in the SSTables has changed.
     Corruption(Box<Corruption>),
+    /// A shard is durably frozen in favor of another replica.
+    Yielded(Candidacy),
     /// A shard was measured for another replica.
     Measured {
         /// The node that has asked.

@@ -696,6 +696,8 @@ declare_mutants! {
     // Rows that corruption has destroyed.
     /// A write takes a lost key for one that does not exist.
     LostKeyCountsAsAbsent = "lost-key-counts-as-absent",
+    /// A frozen replica goes on although the others have not yielded, so each has its own losses.
+    ThawWithoutAsking = "thaw-without-asking",
     /// The index of an eventual keyspace still lists lost cells, so that anti-entropy does not bring them back.
     IndexKeepsLostCells = "index-keeps-lost-cells",
 }

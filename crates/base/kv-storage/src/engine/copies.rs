@@ -1,0 +1,266 @@
+//! Copying the rows of corrupt blocks from one replica to another.
+//!
+//! A copy may have *holes*, where its replica is corrupt too. Within a hole it still has each key that can be read, so
+//! the copies of all replicas together have every key that is intact anywhere. Only where all of them have a hole can
+//! keys be lost. The receiver records that range, and [freezes](super::freezing) the shard.
+
+use bytes::Bytes;
+use kv_types::id::{LogId, LogIndex, Timestamp};
+use kv_types::level::FormatLevel;
+use kv_types::machine::{Machine, decode_value};
+use kv_types::wire::repair::{CorruptRange, RangeCopy, RowRange};
+use kv_types::wire::snapshot::{ChunkContent, RowsBuilder, SnapshotChunk};
+
+use super::Engine;
+use super::outgoing::read_page;
+use super::repair::Repair;
+use super::staging::{is_row, stored_key};
+use super::stored::Shard;
+use crate::lsm::repair::{Copy, Gaps, Rows};
+use crate::lsm::{ReadView, Tree, TreeError, Watermarks};
+
+const LOCAL_ID_BYTES: usize = 4;
+const VERSION_BYTES: usize = 8;
+
+/// The first rows of a range, from any number of replicas.
+struct Page {
+    rows: Rows,
+    /// The stored key with which the next page begins; none at the end of the range.
+    next: Option<Vec<u8>>,
+    holes: Vec<RowRange>,
+    /// The last entry that all of the replicas had applied.
+    applied: LogIndex,
+    readable_from: Timestamp,
+    /// True if none of the replicas applies entries.
+    is_stalled: bool,
+}
+
+impl Page {
+    /// The page of no replica, which is one hole.
+    fn empty(range: &RowRange) -> Self {
+        let (rows, holes) = (Rows::new(), vec![range.clone()]);
+        let (applied, readable_from) = (LogIndex(0), Timestamp(0));
+        Self { rows, next: None, holes, applied, readable_from, is_stalled: true }
+    }
+
+    /// The page of one replica; none if it is malformed.
+    fn of(copy: &RangeCopy, shard: &Shard) -> Option<Self> {
+        let id = RangeCopy::id(copy.range.shard, copy.applied);
+        let Ok(ChunkContent::Rows { readable_from, rows }) = copy.chunk.open(&id, 0) else {
+            return None;
+        };
+        if !rows.iter().all(|row| is_row(row, shard.machine.newest())) {
+            return None;
+        }
+        let rows: Rows =
+            rows.into_iter().map(|row| (stored_key(shard.local_id, &row.key), row.value)).collect();
+        let next: Option<Vec<u8>> =
+            rows.keys().next_back().filter(|_| !copy.chunk.is_last).map(|key| {
+                // No version of the last key is as great, and no later key is smaller.
+                [&key[..key.len() - VERSION_BYTES], &[0xff; VERSION_BYTES + 1]].concat()
+            });
+        // Replicas that apply entries have lost the same keys.
+        let has_same_losses: bool = !copy.is_stalled && !shard.machine.is_frozen();
+        let lost = copy.lost.iter().filter(|it| !(has_same_losses && is_lost(&shard.machine, it)));
+        let holes: Vec<RowRange> = copy.holes.iter().chain(lost).cloned().collect();
+        let (applied, is_stalled) = (copy.applied.index, copy.is_stalled);
+        Some(Self { rows, next, holes, applied, readable_from, is_stalled }.cut_at_next())
+    }
+
+    /// All rows of both pages, as far as both reach.
+    fn merge(mut self, other: Self) -> Self {
+        let in_both = |own| other.holes.iter().filter_map(move |it| it.intersection(own));
+        self.holes = self.holes.iter().flat_map(in_both).collect();
+        self.rows.extend(other.rows);
+        self.next = self.next.into_iter().chain(other.next).min();
+        self.applied = self.applied.min(other.applied);
+        self.readable_from = self.readable_from.max(other.readable_from);
+        self.is_stalled &= other.is_stalled;
+        self.cut_at_next()
+    }
+
+    fn cut_at_next(mut self) -> Self {
+        if let Some(next) = &self.next {
+            self.rows.split_off(next);
+            self.holes.retain(|hole| hole.overlaps(&[], &next[LOCAL_ID_BYTES..]));
+        }
+        self
+    }
+}
+
+fn is_lost(machine: &Machine, hole: &RowRange) -> bool {
+    let whole: Option<RowRange> = hole.intersection(hole);
+    machine.lost().iter().any(|lost| lost.rows.intersection(hole) == whole)
+}
+
+impl Engine {
+    /// Reads the first rows of a range, for another replica that has lost them. None if not even the first key can be
+    /// read, and that may yet change.
+    pub(super) fn copy_range(&mut self, range: &RowRange) -> Option<RangeCopy> {
+        self.tree.as_ref().filter(|_| self.damage.is_none())?;
+        let has_rows: bool = self.has_rows(range.shard);
+        let applied: LogId = if has_rows { self.applied(range.shard) } else { LogId::default() };
+        let is_stalled: bool = self.repairs.stalled.contains(&range.shard);
+        let lost = self.machine(range.shard).into_iter().flat_map(Machine::lost);
+        let lost: Vec<RowRange> = lost.filter_map(|it| it.rows.intersection(range)).collect();
+        let copy = |rows: RowsBuilder, is_last: bool, holes: Vec<RowRange>| {
+            let chunk: SnapshotChunk = rows.seal(&RangeCopy::id(range.shard, applied), 0, is_last);
+            Some(RangeCopy { range: range.clone(), applied, chunk, holes, lost, is_stalled })
+        };
+        if !has_rows {
+            return copy(RowsBuilder::new(Timestamp(0)), true, vec![range.clone()]);
+        }
+        let (rows, next) = self.read_range(range, None)?;
+        if let Ok(next) = next {
+            return copy(rows, next.is_none(), Vec::new());
+        }
+        self.find_corruption();
+        // Another replica may have the keys behind the corrupt block.
+        if !rows.is_empty() {
+            return copy(rows, false, Vec::new());
+        }
+        let corrupt: Vec<RowRange> = self.lasting_holes(range)?;
+        let (rows, next) = self.read_range(range, Some(&corrupt))?;
+        // The read must not have skipped any other block.
+        self.find_corruption();
+        self.lasting_holes(range).filter(|now| *now == corrupt)?;
+        copy(rows, next.ok()?.is_none(), corrupt)
+    }
+
+    /// The corrupt parts of a range; none if one of them may become readable again.
+    fn lasting_holes(&self, range: &RowRange) -> Option<Vec<RowRange>> {
+        let id: u32 = self.state.shards.get(&range.shard)?.local_id.0;
+        let repairs = self.repairs.open.iter().filter(|repair| repair.blocks.may_hold(id));
+        let holes = repairs
+            .filter_map(|it| Some((it, it.whole_range(range.shard, id).intersection(range)?)));
+        holes.map(|(repair, hole)| self.repairs.is_lasting(repair).then_some(hole)).collect()
+    }
+
+    /// Reads a page. Without `holes`, it ends at the first corrupt block.
+    fn read_range(
+        &self,
+        range: &RowRange,
+        holes: Option<&[RowRange]>,
+    ) -> Option<(RowsBuilder, Result<Option<Vec<u8>>, TreeError>)> {
+        let (view, shard): (&ReadView, &Shard) =
+            (self.tree.as_ref()?.current(), self.state.shards.get(&range.shard)?);
+        let mut watermarks = Watermarks::everywhere(Timestamp::MAX);
+        watermarks.follow(shard.local_id.0, &shard.machine);
+        let from: Vec<u8> = stored_key(shard.local_id, &range.from);
+        let last: Option<Vec<u8>> = range.last.as_ref().map(|it| stored_key(shard.local_id, it));
+        let bounds: (&[u8], Option<&[u8]>) = (&from, last.as_deref());
+        let mut rows = RowsBuilder::new(shard.readable_from);
+        let is_known = |key: &[u8], value: &[u8], at: Timestamp| {
+            let row: &[u8] = &key[LOCAL_ID_BYTES..];
+            let contains = |range: &RowRange| range.overlaps(row, &[row, &[0]].concat());
+            // Such a tombstone may only stand for a lost version, and would hide that of another replica.
+            let mut is_made_up: bool = shard.machine.lost().iter().any(|it| contains(&it.rows))
+                && matches!(decode_value(&Bytes::copy_from_slice(value)), Ok(None));
+            planted!(self.mutants, LossSpreadsToCopies, is_made_up = false);
+            let is_in_hole: bool = holes.is_some_and(|holes| holes.iter().any(contains));
+            planted!(self.mutants, HoleShowsOldVersions, return !is_made_up);
+            planted!(self.mutants, HoleOmitsIntactKeys, return !is_made_up && !is_in_hole);
+            // A corrupt block may hide a newer version, and then a read fails before it gets to this one.
+            !is_made_up && (!is_in_hole || view.get(key, at).is_ok())
+        };
+        let walked: &ReadView = if holes.is_some() { &view.without_corrupt_blocks() } else { view };
+        let next = read_page((walked, &watermarks), bounds, &mut rows, is_known);
+        Some((rows, next))
+    }
+
+    /// Takes rows that other replicas have sent. `is_from_all` says that no other replica exists.
+    pub(super) fn take_copies(&mut self, copies: &[RangeCopy], is_from_all: bool) {
+        let Some(RangeCopy { range, .. }) = copies.first() else { return };
+        if self.damage.is_some() || self.repairs.is_extensive() {
+            return;
+        }
+        for at in 0..self.repairs.open.len() {
+            self.fill(at, range, copies, is_from_all);
+        }
+        self.find_corruption();
+        self.repairs.is_report_due = true;
+    }
+
+    /// Adds a page to a repair, if that has asked for it and the copies are of use.
+    fn fill(
+        &mut self,
+        at: usize,
+        range: &RowRange,
+        copies: &[RangeCopy],
+        is_from_all: bool,
+    ) -> Option<()> {
+        let (tree, shard): (&Tree, &Shard) =
+            (self.tree.as_ref()?, self.state.shards.get(&range.shard)?);
+        let (repair, id): (&Repair, u32) = (&self.repairs.open[at], shard.local_id.0);
+        let from: &[u8] = repair.missing.get(&id)?;
+        let asked: CorruptRange = repair.range(range.shard, id);
+        if asked.rows != *range {
+            return None;
+        }
+        let mut may_lose: bool = is_from_all && self.may_lose_rows(shard);
+        let mut pages: Vec<Page> = Vec::new();
+        for copy in copies {
+            let is_empty: bool = copy.applied == LogId::default();
+            if copy.applied.index > shard.machine.applied().index {
+                // Then that replica will send the snapshot, so nothing that it has is lost.
+                may_lose &= self.repairs.stalled.contains(&range.shard);
+            } else if is_empty || tree.is_too_old(&repair.blocks, id, copy.applied.index) {
+                may_lose &= is_empty || copy.is_stalled;
+            } else {
+                pages.push(Page::of(copy, shard)?);
+            }
+        }
+        let complete = pages.extract_if(.., |page| page.holes.is_empty());
+        let complete: Option<Page> = complete.max_by_key(|page| page.applied);
+        let merged: Option<Page> = complete.or_else(|| pages.into_iter().reduce(Page::merge));
+        let mut page: Page = merged.unwrap_or_else(|| Page::empty(range));
+        if !page.holes.is_empty() && !may_lose {
+            return None;
+        }
+
+        let gaps: Gaps = if page.holes.is_empty() { Gaps::Nowhere } else { Gaps::InPlaces };
+        let to: Vec<u8> = page.next.clone().unwrap_or_else(|| (id + 1).to_be_bytes().into());
+        let mut copy = Copy { from, to: &to, rows: &page.rows, applied: page.applied, gaps };
+        // An error has noted the older blocks that must be repaired first.
+        let mut rows: Option<Rows> = tree.lost_rows(&repair.blocks, &copy).ok()?;
+        if rows.is_none() && may_lose && page.is_stalled {
+            // No newer copy will come, so a key that this one lacks may be deleted or just be too new.
+            (copy.gaps, page.holes) = (Gaps::Everywhere, vec![range.clone()]);
+            rows = tree.lost_rows(&repair.blocks, &copy).ok()?;
+        }
+        let rows = rows?.into_iter().map(|(key, value)| (key, Bytes::copy_from_slice(&value)));
+
+        let repair: &mut Repair = &mut self.repairs.open[at];
+        repair.rows.extend(rows);
+        match page.next {
+            Some(next) => repair.missing.insert(id, next),
+            None => repair.missing.remove(&id),
+        };
+        let shard: &mut Shard = self.state.shards.get_mut(&range.shard)?;
+        shard.readable_from = shard.readable_from.max(page.readable_from);
+        for rows in &page.holes {
+            if !is_lost(&shard.machine, rows) {
+                shard.machine.lose(CorruptRange { rows: rows.clone(), ..asked.clone() });
+            }
+        }
+        if !page.holes.is_empty() {
+            self.freeze(range.shard);
+        }
+        Some(())
+    }
+
+    /// Returns whether a shard may give up rows. It could send no snapshot afterwards if any corrupt block remained.
+    fn may_lose_rows(&self, shard: &Shard) -> bool {
+        let can_go = |repair: &Repair| {
+            let shards = self.state.shards.iter();
+            let mut missing = shards.filter(|(_, it)| repair.missing.contains_key(&it.local_id.0));
+            missing.all(|(id, it)| {
+                self.repairs.is_lasting(repair)
+                    && it.machine.can_lose(&repair.range(*id, it.local_id.0).rows)
+            })
+        };
+        let mut repairs =
+            self.repairs.open.iter().filter(|it| it.blocks.may_hold(shard.local_id.0));
+        shard.machine.level() >= FormatLevel::LOST_RANGES && repairs.all(can_go)
+    }
+}
