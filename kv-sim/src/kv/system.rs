@@ -28,6 +28,7 @@ use crate::kv::checks::clock_part::ClockPart;
 use crate::kv::checks::diagnosis::Diagnosis;
 use crate::kv::checks::invariants::Invariants;
 use crate::kv::checks::leaders::{self, Placing};
+use crate::kv::checks::losses::Losses;
 use crate::kv::checks::membership::{Changes, replicas, settled};
 use crate::kv::checks::monitor::Monitor;
 use crate::kv::checks::progress::Progress;
@@ -50,7 +51,7 @@ use crate::kv::cluster::{relay, wall_clocks};
 use crate::kv::marks::{self, SafetyNets};
 use crate::kv::note::Note;
 use crate::kv::{picture, workloads};
-use crate::scenario::{AvailabilityCheck, DiskSpace, Expect, Rotting, Scenario};
+use crate::scenario::{AvailabilityCheck, DiskSpace, Expect, Memory, Rotting, Scenario};
 
 /// Calls of a Vfs among which a crash chooses: a write of the log with a new segment and a release,
 /// and a step of the engine, make about as many.
@@ -70,6 +71,7 @@ pub struct KvSystem {
     invariants: Invariants,
     monitor: Monitor,
     progress: Progress,
+    losses: Losses,
     safety_nets: SafetyNets,
     clock_part: ClockPart,
     /// Set if the workload moves the wall clocks. It then checks timestamps instead of `clock_part`.
@@ -173,6 +175,7 @@ impl KvSystem {
             invariants: Invariants::default(),
             monitor: Monitor::new(scenario, groups.iter().any(|it| it.workload.breaks_rules())),
             progress: Progress::default(),
+            losses: Losses::default(),
             safety_nets: SafetyNets::new(&scenario.never)?,
             clock_part: ClockPart::of(scenario),
             calendar: workload.moves_clocks().then(Calendar::default),
@@ -241,7 +244,7 @@ impl KvSystem {
             }
             // Release 0.5.0 knows no other repair.
             Event::Damaged(damage)
-                if self.scenario.rotting == Rotting::Tables && self.upgrader().is_none() =>
+                if self.scenario.rotting.is_tables_only() && self.upgrader().is_none() =>
             {
                 let detail = format!("{server} gives up all its data for one table: {damage}");
                 Err(Violation { check: "keeps-data", detail })
@@ -584,12 +587,27 @@ impl System for KvSystem {
 
     fn inspect(&mut self, world: &World<'_, Self>, health: &Health) {
         self.progress.inspect(&self.scenario, world, health);
+        // A copy that only a cache has is not intact, although it may be read for a while.
+        if self.scenario.rotting.is_tables_only()
+            && self.scenario.cluster.memory == Memory::Uncached
+        {
+            self.losses.inspect(self.scenario.cluster.shards, world);
+        }
         let has_quorum = (0..=self.scenario.cluster.shards).all(|it| self.has_quorum(it, health));
         self.timeline.allowances.inspect(world.now(), health, has_quorum);
     }
 
     fn rot(&mut self, server: ProcessId, rng: &mut Rng) -> Option<String> {
-        disks::rot(&self.disks[&server], self.scenario.rotting, rng)
+        self.losses.on_rot();
+        let rotting: Rotting = self.scenario.rotting;
+        if rotting != Rotting::TablesEverywhere {
+            return disks::rot(&self.disks[&server], rotting, rng);
+        }
+        // Several files of each disk, or the corrupt blocks would hardly ever overlap.
+        let hits = self.disks.iter().flat_map(|disk| [disk; 3]);
+        let hits = hits
+            .filter_map(|(of, disk)| Some(format!("{} on {of}", disks::rot(disk, rotting, rng)?)));
+        Some(hits.collect::<Vec<String>>().join(", "))
     }
 
     fn set_full(&mut self, server: ProcessId, is_full: bool, rng: &mut Rng) {
@@ -664,8 +682,8 @@ impl System for KvSystem {
 
     fn converged(&self, world: &World<'_, Self>) -> Result<(), String> {
         if self.scenario.expect == Expect::Refusal {
-            if self.scenario.rotting == Rotting::Tables {
-                judge::repaired_if_possible(world)?;
+            if self.scenario.rotting.is_tables_only() {
+                judge::equal_replicas(world)?;
             }
             return judge::refused(world);
         }
@@ -730,6 +748,7 @@ impl System for KvSystem {
         ];
         checks.extend(self.monitor.judge());
         checks.extend(self.safety_nets.judge());
+        checks.extend(self.losses.judge());
         if self.scenario.is_eventual()
             && world.is_complete()
             && let Ok(cells) = cells::converged(world, self.has_set_clocks)

@@ -253,7 +253,7 @@ pub(crate) fn settled(text: &str, scenario: &Scenario, seed: u64) -> Table {
         if cluster.remove("fewer_nodes").is_some() {
             cluster.insert("nodes".into(), i64::from(drawn.nodes).into());
         }
-        if let Some(memory) = cluster.get_mut("memory") {
+        if let Some(memory) = cluster.get_mut("memory").filter(|it| it.as_str() == Some("either")) {
             *memory = if drawn.memory == Memory::Small { "small" } else { "large" }.into();
         }
     }

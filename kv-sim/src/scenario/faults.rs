@@ -110,7 +110,12 @@ pub(crate) fn read(
             (interval(reader, 10.0), seconds(reader, "downtime_seconds", 1.0));
         let choices = [VICTIMS.as_slice(), &[("majority", Victims::Majority)]].concat();
         let victims: Victims = reader.choice("servers", Victims::Minority, &choices);
-        let files = [("all", Rotting::All), ("sstables", Rotting::Tables), ("wal", Rotting::Log)];
+        let files = [
+            ("all", Rotting::All),
+            ("sstables", Rotting::Tables),
+            ("sstables-everywhere", Rotting::TablesEverywhere),
+            ("wal", Rotting::Log),
+        ];
         rotting = reader.choice("files", Rotting::All, &files);
         FaultSpec::BitRot { interval, downtime, victims }
     }));
@@ -311,10 +316,19 @@ fn rate(reader: &mut Reader<'_>, default: f64, max: f64) -> u32 {
 /// The files that `bit-rot` hits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Rotting {
-    /// Both of the following.
+    /// SSTables and the WAL.
     All,
     /// SSTables.
     Tables,
+    /// SSTables, of all nodes at once.
+    TablesEverywhere,
     /// The segments of the WAL.
     Log,
+}
+
+impl Rotting {
+    /// Returns true if the WAL stays intact.
+    pub fn is_tables_only(self) -> bool {
+        matches!(self, Self::Tables | Self::TablesEverywhere)
+    }
 }

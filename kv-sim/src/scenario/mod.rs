@@ -133,6 +133,8 @@ pub enum Memory {
     Small,
     /// Sixteen times as large, which makes a run quicker.
     Large,
+    /// Small, and without a block cache, so that a corrupt block is unreadable at once.
+    Uncached,
     /// Small for one seed of four.
     Either,
 }
@@ -600,8 +602,12 @@ const DISK_SPACES: [(&str, DiskSpace); 4] = [
     ("any", DiskSpace::Any),
 ];
 
-const MEMORIES: [(&str, Memory); 3] =
-    [("small", Memory::Small), ("large", Memory::Large), ("either", Memory::Either)];
+const MEMORIES: [(&str, Memory); 4] = [
+    ("small", Memory::Small),
+    ("large", Memory::Large),
+    ("uncached", Memory::Uncached),
+    ("either", Memory::Either),
+];
 
 const AVAILABILITY_CHECKS: [(&str, AvailabilityCheck); 8] = [
     ("partition", AvailabilityCheck::Partition),

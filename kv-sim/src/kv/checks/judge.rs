@@ -5,7 +5,7 @@ use std::collections::btree_map::Entry;
 
 use kv_core::node::ShardStatus;
 use kv_core::tables::SortedMap;
-use kv_types::cluster::{ClusterMap, ShardEntry};
+use kv_types::cluster::ClusterMap;
 use kv_types::id::{Address, KeyspaceId, NodeId, ShardId, Timestamp};
 use kv_types::level::FormatLevel;
 use kv_types::machine::{Summary, Transactions};
@@ -19,7 +19,7 @@ use crate::kv::clients::workload::History;
 use crate::kv::cluster::replica::{Replica, server_at};
 use crate::kv::cluster::server::Server;
 use crate::kv::system::KvSystem;
-use crate::scenario::{Expect, Rotting, Scenario};
+use crate::scenario::{Expect, Scenario};
 
 /// Checks that every replica holds what the clients were promised. Data that may have rotted may
 /// also be refused.
@@ -32,7 +32,7 @@ pub(in crate::kv) fn durability(
     if !world.is_complete() {
         return Check::skipped(name, "the run ended before this check");
     }
-    if scenario.expect == Expect::Refusal && scenario.rotting != Rotting::Tables {
+    if scenario.expect == Expect::Refusal && !scenario.rotting.is_tables_only() {
         return Check::skipped(name, "corruption may have destroyed data");
     }
     if let Some((server, _)) = world.servers().find(|(_, machine)| machine.is_none()) {
@@ -145,18 +145,6 @@ pub(in crate::kv) fn refused(world: &World<'_, KvSystem>) -> Result<(), String> 
         Some((client, _)) => Err(format!("{client} still waits for an answer")),
         None => Ok(()),
     }
-}
-
-/// Checks that all corruption is repaired, unless some shard has no intact replica. A block may span several shards, so
-/// that one can hold up the others.
-pub(in crate::kv) fn repaired_if_possible(world: &World<'_, KvSystem>) -> Result<(), String> {
-    let map = newest_map(world).ok_or("no server has the shard map")?;
-    let is_lost = |entry: &ShardEntry| {
-        let mut voters =
-            replicas(world).filter(|(_, it)| entry.voters.contains(&it.node().identity().node));
-        voters.all(|(_, replica)| replica.engine().has_corrupt_blocks(entry.shard))
-    };
-    if map.shards.iter().any(is_lost) { Ok(()) } else { equal_replicas(world) }
 }
 
 /// Returns true if all is well once nothing is broken: one leader per shard, all replicas equal,

@@ -11,6 +11,7 @@ pub(super) mod disturbances;
 pub(super) mod invariants;
 pub(super) mod judge;
 pub(super) mod leaders;
+pub(super) mod losses;
 pub(super) mod membership;
 pub(super) mod monitor;
 pub(super) mod plain;

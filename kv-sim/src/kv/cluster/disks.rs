@@ -39,7 +39,7 @@ pub(in crate::kv) fn tree_options(memory: Memory, mutants: Mutants, seed: u64) -
     let factor = if memory == Memory::Large { 16 } else { 1 };
     TreeOptions {
         memtable_bytes: factor * 64 * 1024,
-        cache_bytes: factor * 16 * 1024,
+        cache_bytes: if memory == Memory::Uncached { 0 } else { factor * 16 * 1024 },
         block_bytes: 1024,
         table_bytes: 32 * 1024,
         reserve_bytes: RESERVE_BYTES,
@@ -66,7 +66,7 @@ pub(in crate::kv) fn rot(disk: &SimDisk, rotting: Rotting, rng: &mut Rng) -> Opt
     let names = disk.list("").unwrap_or_default().into_iter().chain(tables);
     let is_data = |name: &String| {
         let is_aside = name.contains(ASIDE_PREFIX);
-        let is_log: bool = name.starts_with("wal-") && rotting != Rotting::Tables;
+        let is_log: bool = name.starts_with("wal-") && !rotting.is_tables_only();
         let is_table: bool = name.ends_with(".kvt") && rotting != Rotting::Log;
         (is_log || is_table) && !is_aside
     };
