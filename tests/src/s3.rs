@@ -78,19 +78,24 @@ impl S3 {
     }
 
     /// Points a program at this server, and at no other.
-    pub fn configure(&self, mut command: Command) -> Command {
-        for (name, _) in std::env::vars()
-            .filter(|(name, _)| name.starts_with("AWS_") || name.starts_with("KV_S3_"))
-        {
-            command.env_remove(name);
-        }
-        let endpoint: String = format!("http://127.0.0.1:{}", self.port);
-        command.envs([
-            ("AWS_ACCESS_KEY_ID", KEY_ID),
-            ("AWS_SECRET_ACCESS_KEY", SECRET),
-            ("NO_PROXY", "127.0.0.1"),
-        ]);
-        command.envs([("AWS_ENDPOINT_URL", &endpoint), ("AWS_METADATA_ENDPOINT", &endpoint)]);
-        command
+    pub fn configure(&self, command: Command) -> Command {
+        configure(self.port, command)
     }
+}
+
+/// Points a program at the S3 server on a port of loopback, and at no other.
+pub fn configure(port: u16, mut command: Command) -> Command {
+    for (name, _) in
+        std::env::vars().filter(|(name, _)| name.starts_with("AWS_") || name.starts_with("KV_S3_"))
+    {
+        command.env_remove(name);
+    }
+    let endpoint: String = format!("http://127.0.0.1:{port}");
+    command.envs([
+        ("AWS_ACCESS_KEY_ID", KEY_ID),
+        ("AWS_SECRET_ACCESS_KEY", SECRET),
+        ("NO_PROXY", "127.0.0.1"),
+    ]);
+    command.envs([("AWS_ENDPOINT_URL", &endpoint), ("AWS_METADATA_ENDPOINT", &endpoint)]);
+    command
 }

@@ -132,7 +132,7 @@ fn failures_are_explained_and_leave_no_backup() {
     cluster.wait_until_ready();
     // Too much for one part, even when it is compressed.
     let mut rng: Rng = Rng::fork(1, "values");
-    for key in 0..10 {
+    for key in 0..17 {
         let value: Vec<u8> = (0..1 << 17).flat_map(|_| rng.next_u64().to_le_bytes()).collect();
         cluster.client().put(key.to_string(), value).unwrap();
     }

@@ -5,6 +5,7 @@ mod history;
 mod patches;
 mod procedures;
 mod restores;
+mod s3_dialects;
 mod s3_faults;
 mod standby;
 mod undelete;

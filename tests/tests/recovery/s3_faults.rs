@@ -98,7 +98,7 @@ fn a_backup_outlasts_throttling_stalls_and_lost_responses() {
     remote("backup s3://backups/small.kvb").succeeds();
     remote("backup s3://backups/small.kvb").exits(2).says("never overwritten");
     let mut rng: Rng = Rng::fork(1, "values");
-    for key in 0..10 {
+    for key in 0..17 {
         let value: Vec<u8> = (0..1 << 17).flat_map(|_| rng.next_u64().to_le_bytes()).collect();
         cluster.client().put(key.to_string(), value).unwrap();
     }
@@ -110,11 +110,16 @@ fn a_backup_outlasts_throttling_stalls_and_lost_responses() {
 #[test]
 #[ignore = "needs .ci/servers and curl"]
 fn a_schedule_takes_rotated_keys_keeps_what_it_cannot_read_and_reports_denied_deletes() {
-    let (s3, denied): (S3, Arc<Mutex<&str>>) = (S3::start(), Mutex::new("get /backups/kv/").into());
+    let (s3, denied) = (S3::start(), Arc::new(Mutex::new(vec!["get /backups/kv/"])));
     let url: String = proxy(s3.port, {
         let denied = Arc::clone(&denied);
         move |head| {
-            head.starts_with(*denied.lock().unwrap()).then_some(Fault::Reject(403, "AccessDenied"))
+            denied
+                .lock()
+                .unwrap()
+                .iter()
+                .any(|start| head.starts_with(start))
+                .then_some(Fault::Reject(403, "AccessDenied"))
         }
     });
     let schedule =
@@ -143,7 +148,7 @@ fn a_schedule_takes_rotated_keys_keeps_what_it_cannot_read_and_reports_denied_de
     await_error(&cluster, "AccessDenied");
     let count = || s3.request("GET", "backups").unwrap().matches(".kvb").count();
     assert_eq!(count(), 1, "the backup is kept, and no other is uploaded");
-    *denied.lock().unwrap() = "post /backups?delete";
+    *denied.lock().unwrap() = vec!["post /backups?delete", "delete "];
     await_error(&cluster, "cannot be pruned");
     let node: &mut Process = cluster.node(0);
     wait::until("backups go on", || (node.log().matches("backed up").count() >= 2).then_some(()));

@@ -5,6 +5,7 @@
 
 mod errors;
 mod settings;
+mod transport;
 
 use std::io::{self, ErrorKind, Read, Write};
 use std::path::{Path, PathBuf};
@@ -14,10 +15,10 @@ use std::time::{Duration, Instant};
 use std::{mem, thread};
 
 use bytes::{Buf as _, Bytes};
-use errors::{EXISTS, PASSING, explain};
+use errors::{EXISTS, TRANSIENT, explain, response_of};
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use kv_transfer::{Files, Storage, Upload};
-use object_store::aws::AmazonS3;
+use object_store::aws::{AmazonS3, AmazonS3ConfigKey};
 use object_store::multipart::{MultipartStore as _, PartId};
 use object_store::path::Path as ObjectPath;
 use object_store::{
@@ -25,6 +26,7 @@ use object_store::{
 };
 use tokio::runtime::{Builder, Handle};
 use tokio::sync::oneshot;
+use transport::Connector;
 
 /// The time for the first attempt of a request, and the slowest upload that it allows for beyond that. Each attempt
 /// that times out gives the next twice as long.
@@ -35,9 +37,11 @@ const FIRST_CONTACT: Duration = Duration::from_secs(5);
 const PAUSES: std::ops::Range<Duration> = Duration::from_millis(100)..Duration::from_secs(10);
 /// The most objects of one `DeleteObjects` request.
 const DELETES_MAX: usize = 1_000;
-/// The size of the first parts of an upload. It grows, because S3 allows only 10,000 parts: these add up to 800 GB.
-const PART_BYTES: usize = 8 << 20;
-const PARTS_PER_SIZE: usize = 500;
+/// Some servers, such as Cloudflare R2, accept only parts of one size. So it changes only after 100 GB, where the
+/// 10,000 parts that S3 allows would soon be used up. They then add up to more than 800 GB.
+const PART_BYTES: usize = 16 << 20;
+const EQUAL_PARTS: usize = 6_000;
+const LATE_PART_BYTES: usize = 168 << 20;
 /// The first read is small, because often only the header is needed.
 const READ_BYTES: std::ops::Range<u64> = 64 << 10..4 << 20;
 
@@ -46,6 +50,9 @@ pub(crate) struct Bucket {
     /// The client, and the content of the credentials file from which it was made.
     client: Arc<Mutex<(AmazonS3, Option<String>)>>,
     name: String,
+    connector: Connector,
+    /// False for a client that deletes each object with a request of its own.
+    deletes_in_bulk: bool,
     retry_time: Duration,
     has_answered: Arc<AtomicBool>,
     /// `s3://BUCKET`.
@@ -59,9 +66,15 @@ fn invalid(text: impl Into<String>) -> io::Error {
     io::Error::new(ErrorKind::InvalidInput, text.into())
 }
 
-fn connect(name: &str, credentials: Option<&str>) -> io::Result<AmazonS3> {
+fn connect(
+    name: &str,
+    credentials: Option<&str>,
+    (connector, deletes_in_bulk): (&Connector, bool),
+) -> io::Result<AmazonS3> {
     settings::configuration(credentials)?
         .with_bucket_name(name)
+        .with_http_connector(connector.clone())
+        .with_config(AmazonS3ConfigKey::DisableBulkDelete, (!deletes_in_bulk).to_string())
         .build()
         .map_err(|error| invalid(explain(error).to_string()))
 }
@@ -82,12 +95,15 @@ impl Bucket {
         #[expect(deprecated, reason = "the alternative is a second cryptography library")]
         let _ = rustls::crypto::ring::default_provider().install_default();
         let credentials: Option<String> = settings::credentials_file()?;
-        let store: AmazonS3 = connect(name, credentials.as_deref())?;
+        let connector = Connector::default();
+        let store: AmazonS3 = connect(name, credentials.as_deref(), (&connector, true))?;
         let (runtime, (running, stopped)) =
             (Builder::new_current_thread().enable_all().build()?, oneshot::channel::<()>());
         let bucket = Self {
             client: Mutex::new((store, credentials)).into(),
             name: name.into(),
+            connector,
+            deletes_in_bulk: true,
             retry_time: settings::retry_time()?,
             has_answered: Arc::default(),
             root: format!("s3://{name}").into(),
@@ -114,7 +130,8 @@ impl Bucket {
         let mut client = self.client.lock().unwrap_or_else(PoisonError::into_inner);
         if let Ok(credentials) = settings::credentials_file()
             && credentials != client.1
-            && let Ok(store) = connect(&self.name, credentials.as_deref())
+            && let Ok(store) =
+                connect(&self.name, credentials.as_deref(), (&self.connector, self.deletes_in_bulk))
         {
             *client = (store, credentials);
         }
@@ -138,16 +155,15 @@ impl Bucket {
             });
             let result: io::Result<T> = match receiver.recv().map_err(io::Error::other)? {
                 Ok(result) => {
-                    let has_status =
-                        |error: &object_store::Error| error.to_string().contains("status code");
-                    self.has_answered
-                        .fetch_or(result.as_ref().err().is_none_or(has_status), Ordering::Relaxed);
+                    let is_answered: bool =
+                        result.as_ref().err().is_none_or(|it| response_of(it).is_some());
+                    self.has_answered.fetch_or(is_answered, Ordering::Relaxed);
                     result.map_err(explain)
                 }
                 Err(_) => {
                     timeout *= 2;
                     Err(io::Error::new(
-                        PASSING,
+                        TRANSIENT,
                         "the S3 request timed out; check the server and the network",
                     ))
                 }
@@ -155,7 +171,7 @@ impl Bucket {
             let has_answered: bool = self.has_answered.load(Ordering::Relaxed);
             let patience: Duration =
                 if has_answered { self.retry_time } else { self.retry_time.min(FIRST_CONTACT) };
-            if !result.as_ref().is_err_and(|error| error.kind() == PASSING)
+            if !result.as_ref().is_err_and(|error| error.kind() == TRANSIENT)
                 || failed_at.get_or_insert_with(Instant::now).elapsed() >= patience
             {
                 return result;
@@ -175,6 +191,22 @@ impl Bucket {
 
     fn check_absent(&self, url: &Path) -> io::Result<()> {
         self.size_of(url)?.map_or(Ok(()), |_| Err(io::Error::new(ErrorKind::AlreadyExists, EXISTS)))
+    }
+
+    fn delete_each(&self, urls: &[PathBuf]) -> io::Result<()> {
+        let credentials: Option<String> = settings::credentials_file()?;
+        let store: AmazonS3 =
+            connect(&self.name, credentials.as_deref(), (&self.connector, false))?;
+        let client = Arc::new(Mutex::new((store, credentials)));
+        let single = Self { client, deletes_in_bulk: false, ..self.clone() };
+        urls.iter().try_for_each(|url| {
+            match single
+                .request((url, 0), |store, object| async move { store.delete(&object).await })
+            {
+                Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
+                result => result,
+            }
+        })
     }
 
     /// Stores a small object unless it exists.
@@ -245,18 +277,23 @@ impl Storage for Bucket {
     }
 
     fn delete(&self, path: &Path) -> io::Result<()> {
-        self.request((path, 0), |store, object| async move { store.delete(&object).await })
+        self.delete_all(&[path.into()])
     }
 
     fn delete_all(&self, paths: &[PathBuf]) -> io::Result<()> {
         for paths in paths.chunks(DELETES_MAX) {
             let objects: Vec<ObjectPath> =
                 paths.iter().map(|path| self.object(path)).collect::<io::Result<_>>()?;
-            self.request((&paths[0], 0), |store, _| {
+            let deleted = self.request((&paths[0], 0), |store, _| {
                 store
                     .delete_stream(stream::iter(objects.clone()).map(Ok).boxed())
                     .try_collect::<Vec<ObjectPath>>()
-            })?;
+            });
+            match deleted {
+                // Not every server has `DeleteObjects`, and that gives no status for the objects that it fails on.
+                Err(error) if error.kind() != TRANSIENT => self.delete_each(paths)?,
+                result => drop(result?),
+            }
         }
         Ok(())
     }
@@ -320,7 +357,8 @@ impl Multipart {
     }
 
     fn room(&self) -> usize {
-        PART_BYTES * (1 + self.parts.len() / PARTS_PER_SIZE) - self.buffer.len()
+        let size: usize = if self.parts.len() < EQUAL_PARTS { PART_BYTES } else { LATE_PART_BYTES };
+        size - self.buffer.len()
     }
 }
 
@@ -347,12 +385,19 @@ impl Upload for Multipart {
             return self.bucket.put_new(&self.url, &content).map(|()| self.size);
         };
         self.send_part()?;
-        // The library cannot make the completion conditional, so this leaves a race of one round trip.
-        self.bucket.check_absent(&self.url)?;
-        let completed = self.bucket.request((&self.url, 0), |store, object| {
-            let (id, parts) = (id.clone(), self.parts.clone());
-            async move { store.complete_multipart(&object, &id, parts).await }
-        });
+        let complete = || {
+            // A server may ignore the condition of the request.
+            self.bucket.check_absent(&self.url)?;
+            Ok::<_, io::Error>(self.bucket.request((&self.url, 0), |store, object| {
+                let (id, parts) = (id.clone(), self.parts.clone());
+                async move { store.complete_multipart(&object, &id, parts).await }
+            }))
+        };
+        let mut completed = complete()?;
+        if completed.as_ref().is_err_and(|error| error.kind() == ErrorKind::Unsupported) {
+            self.bucket.connector.is_unconditional.store(true, Ordering::Relaxed);
+            completed = complete()?;
+        }
         // If the response to an earlier attempt was lost, the upload is unknown by now.
         if completed.is_err() && self.bucket.size_of(&self.url).ok().flatten() != Some(self.size) {
             completed?;
