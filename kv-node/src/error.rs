@@ -49,6 +49,9 @@ pub(crate) enum NodeError {
     /// A certificate or key cannot be used. *Nothing was changed.*
     #[error(transparent)]
     Tls(#[from] kv_client::tls::TlsError),
+    /// The same at a start, where a wrong clock or a missing mount may be the cause. *Nothing was changed.*
+    #[error(transparent)]
+    Certificate(kv_client::tls::TlsError),
     /// The configuration does not match the data directory. *Nothing was changed.*
     #[error("the configuration does not match the data directory")]
     Mismatch(#[source] ConfigErrors),
@@ -239,6 +242,7 @@ impl NodeError {
             Self::Unusable(_) | Self::Unsalvageable(_) | Self::Recover { .. } => ExitCode::Damaged,
             Self::Open { source, .. } if is_foreign(source) => ExitCode::Config,
             Self::Open { .. }
+            | Self::Certificate(_)
             | Self::Listen { .. }
             | Self::File { .. }
             | Self::DataDir { .. }

@@ -128,6 +128,8 @@ fn node_without_disk_space_is_alive_and_not_ready() {
         "knows_leaders": true,
         "has_valid_certificate": true,
         "is_caught_up": true,
+        "has_no_predecessor": true,
+        "votes_as_planned": true,
         "is_not_stopping": true,
     });
     let expected = (503, json!({ "ready": false, "checks": checks }));

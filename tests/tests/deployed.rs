@@ -15,8 +15,10 @@ use kv_tests::run::{Printed, Run};
 use kv_tests::{build, ports, wait};
 use kv_types::level::FormatLevel;
 
+use crate::verify::under_faults;
+
 /// The command line of every node: the first three are the founders.
-fn start(cluster: &mut Cluster, at: usize) {
+fn founding_command(cluster: &Cluster, at: usize) -> Command {
     let (mut command, founders) =
         (cluster.waiting_command(at), [0, 1, 2].map(|at| cluster.address(at)));
     command.args([
@@ -27,7 +29,11 @@ fn start(cluster: &mut Cluster, at: usize) {
         "--shards",
         "2",
     ]);
-    cluster.start_with(at, command);
+    command
+}
+
+fn start(cluster: &mut Cluster, at: usize) {
+    cluster.start_with(at, founding_command(cluster, at));
 }
 
 #[track_caller]
@@ -49,6 +55,50 @@ fn nodes_that_wait_for_a_single_founder_get_three_replicas() {
     }
     wait_for_members(&cluster, &[1, 2, 3]);
     assert_eq!(cluster.client().map().unwrap().map.replica_count, 3);
+}
+
+#[test]
+#[ignore = "slow"]
+fn all_disks_are_replaced_in_turn_as_soon_as_each_node_is_ready() {
+    let mut cluster = Cluster::builder(3).prepare();
+    let admins: Vec<_> = ports::free(3).iter().map(|port| format!("127.0.0.1:{port}")).collect();
+    let start = |cluster: &mut Cluster, at: usize| {
+        let mut command = founding_command(cluster, at);
+        command.args(["--admin", &admins[at]]);
+        cluster.start_with(at, command);
+    };
+    (0..3).for_each(|at| start(&mut cluster, at));
+    cluster.kv("put key value --timeout 60").succeeds();
+    let (verify, out) = (cluster.kv("verify --seconds 40").into_command(), cluster.path("verify"));
+    let mut remaining = vec![0, 1, 2];
+    let mut replace_next = |cluster: &mut Cluster| {
+        let at = remaining.pop()?;
+        cluster.kill(at);
+        fs::remove_dir_all(cluster.data_dir(at)).unwrap();
+        start(cluster, at);
+        let health = || Run::new(build::kv_node()).arg("health").env("KV_NODE_ADMIN", &admins[at]);
+        wait::until("it is ready", || health().output().status.success().then_some(()));
+        Some(())
+    };
+    let output = under_faults(verify, &out, |_| _ = replace_next(&mut cluster));
+    assert!(output.status.success(), "{output:?}");
+    while replace_next(&mut cluster).is_some() {}
+    wait_for_members(&cluster, &[4, 5, 6]);
+    cluster.check_values(&[("key", Some("value"))]);
+}
+
+#[test]
+fn a_fault_that_may_pass_has_an_exit_code_that_systemd_retries() {
+    let dir = tempfile::tempdir().unwrap();
+    let start = |words: &str| {
+        let mut command = build::kv_node();
+        command.current_dir(&dir).args("start --data-dir data --join 127.0.0.1:1".split(' '));
+        Run::new(command).line(words)
+    };
+    // A label that is too long fails the lookup without a query.
+    start(&format!("--listen {}.invalid:7101", "a".repeat(64))).exits(3).says("cannot listen");
+    start("--listen 127.0.0.1:1 --tls unmounted").exits(3).says("unmounted");
+    start("--listen 127.0.0.1").exits(2).says("is not HOST:PORT");
 }
 
 #[test]

@@ -18,6 +18,7 @@
 //! that has not asked yet makes way for a new one.
 
 mod dashboard;
+pub(crate) mod placement;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -45,6 +46,7 @@ use tokio::net::TcpListener;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{sleep, timeout};
 
+use crate::admin::placement::Placement;
 use crate::net::connection_limit::ConnectionLimit;
 use crate::net::limits;
 use crate::observe::counters::Counters;
@@ -93,6 +95,7 @@ struct Admin {
     survey: Arc<Survey>,
     counters: Arc<Counters>,
     security: Arc<Security>,
+    placement: Arc<Placement>,
     shutdown: Shutdown,
 }
 
@@ -105,7 +108,7 @@ pub(crate) async fn run(
     listener: TcpListener,
     statuses: Ask<Status>,
     accounts: Ask<Account>,
-    (counters, security): (Arc<Counters>, Arc<Security>),
+    (counters, security, placement): (Arc<Counters>, Arc<Security>, Arc<Placement>),
     shutdown: Shutdown,
 ) {
     let service = TowerToHyperService::new(routes(Admin {
@@ -114,6 +117,7 @@ pub(crate) async fn run(
         survey: Arc::default(),
         counters,
         security: Arc::clone(&security),
+        placement,
         shutdown,
     }));
     let mut http = http1::Builder::new();
@@ -282,7 +286,11 @@ async fn readyz(State(admin): State<Admin>, RawQuery(query): RawQuery) -> Respon
 /// The result of each readiness check, by name. A node that reports no status fails them all.
 async fn run_checks(admin: &Admin) -> BTreeMap<&'static str, bool> {
     // One answer for all checks: a node that has just found its leader must not pass as caught up in between.
-    let (status, is_caught_up): (Option<Status>, bool) = match ask(&admin.accounts).await {
+    let account: Option<Account> = ask(&admin.accounts).await;
+    let of_placement = admin
+        .placement
+        .checks(account.as_ref().and_then(|it| Some((&it.status, it.map.as_ref()?))));
+    let (status, is_caught_up): (Option<Status>, bool) = match account {
         Some(account) => (Some(account.status), account.report.catching_up.is_empty()),
         None => (ask(&admin.statuses).await, false),
     };
@@ -294,7 +302,7 @@ async fn run_checks(admin: &Admin) -> BTreeMap<&'static str, bool> {
         ("has_valid_certificate", admin.security.has_valid_certificate()),
         ("is_not_stopping", !admin.shutdown.has_reached(Phase::Draining)),
     ];
-    of_core.chain(of_process).collect()
+    of_core.chain(of_placement).chain(of_process).collect()
 }
 
 fn verdict(checks: &BTreeMap<&str, bool>, excluded: &[&str]) -> (StatusCode, bool) {

@@ -20,6 +20,7 @@ use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 use std::{env, fs, io};
 
@@ -40,6 +41,7 @@ use tokio::net::lookup_host;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
+use crate::admin::placement::Placement;
 use crate::bootstrap::foreign_peers::ForeignPeers;
 use crate::bootstrap::join::{ANSWER_TIMEOUT, exchange};
 use crate::bootstrap::place::Place;
@@ -192,7 +194,12 @@ pub(crate) fn begin_again(directory: &Path) -> NodeError {
 }
 
 /// Replaces the earlier members at this node's place, until there is none.
-pub(crate) async fn succeed(place: Place, me: NodeId, own: Address, security: Arc<Security>) {
+pub(crate) async fn succeed(
+    (place, placement): (Place, Arc<Placement>),
+    me: NodeId,
+    own: Address,
+    security: Arc<Security>,
+) {
     let Ok(client) = Client::connect_with(vec![own.0.clone()], security.client_options()) else {
         return;
     };
@@ -212,6 +219,7 @@ pub(crate) async fn succeed(place: Place, me: NodeId, own: Address, security: Ar
             }
             // Otherwise its next restart would remove it.
             Ok(Predecessor::Alive(old)) => {
+                placement.has_namesake.store(true, Ordering::Relaxed);
                 return tracing::warn!(
                     "{me} does not replace {old}, which was created under the same name but keeps running; check \
                      --name and the data directories, and use 'kv cluster replace-node' for a member that is lost"

@@ -45,6 +45,12 @@ impl Place {
         Some(member.id) == self.founder || self.has_created(member.incarnation)
     }
 
+    /// Returns whether a node may replace an earlier member of this place. One whose directory was moved here from
+    /// another node replaces nobody.
+    pub(crate) fn is_successor(self, node: NodeId, incarnation: Incarnation) -> bool {
+        self.founder != Some(node) && self.has_created(incarnation)
+    }
+
     /// Returns whether the directory with this incarnation was created at this place.
     pub(crate) fn has_created(self, incarnation: Incarnation) -> bool {
         incarnation.0 >> 32 == u64::from(self.mark)

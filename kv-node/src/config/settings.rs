@@ -1,5 +1,6 @@
 //! Settings: from the command line to a checked configuration, with all mistakes at once.
 
+use std::io;
 use std::net::{IpAddr, SocketAddr, ToSocketAddrs as _};
 use std::num::NonZero;
 use std::path::PathBuf;
@@ -202,7 +203,14 @@ impl StartArgs {
             mistakes.push(format!("--cluster must be 1 to {CLUSTER_NAME_BYTES_MAX} bytes long"));
         }
         let allows_remote: bool = self.insecure || self.security.files().is_some();
-        let listen = resolve("--listen", &self.listen, allows_remote, &mut mistakes);
+        let mut unresolved: Option<NodeError> = None;
+        let mut resolve = |option: &str, text: &str, mistakes: &mut Vec<String>| {
+            resolve(option, text, allows_remote, mistakes).unwrap_or_else(|source| {
+                unresolved = Some(NodeError::Listen { address: text.into(), source });
+                Vec::new()
+            })
+        };
+        let listen = resolve("--listen", &self.listen, &mut mistakes);
         let name: Option<&String> = self.name.as_ref();
         let listed =
             name.and_then(|name| founders.get(Place::of(name, &founders).founder?.0 as usize - 1));
@@ -228,8 +236,7 @@ impl StartArgs {
             ("--etcd", &self.etcd),
         ]
         .map(|(option, text)| {
-            text.as_ref()
-                .map_or_else(Vec::new, |text| resolve(option, text, allows_remote, &mut mistakes))
+            text.as_ref().map_or_else(Vec::new, |text| resolve(option, text, &mut mistakes))
         });
         let backups: Option<kv_transfer::Schedule> =
             self.backups.schedule(&self.data_dir, &mut mistakes);
@@ -250,6 +257,7 @@ impl StartArgs {
         let (true, Some(address)) = (mistakes.is_empty(), address) else {
             return Err(NodeError::Config { mistakes });
         };
+        unresolved.map_or(Ok(()), Err)?;
         let names = self.http.iter().chain([&address.0]).chain(&self.http_host);
         let http_hosts = names
             .map(|name| name.rsplit_once(':').map_or(name.as_str(), |it| it.0).to_owned())
@@ -426,18 +434,20 @@ fn host_and_port(text: &str) -> Result<Address, String> {
     }
 }
 
+/// The addresses to listen on. A failed lookup is no mistake of the configuration, because DNS may be down.
 fn resolve(
     option: &str,
     text: &str,
     insecure: bool,
     mistakes: &mut Vec<String>,
-) -> Vec<SocketAddr> {
+) -> io::Result<Vec<SocketAddr>> {
     let addresses: Vec<_> = match text.to_socket_addrs() {
         Ok(addresses) => addresses.collect(),
-        Err(error) => {
+        Err(error) if error.kind() == io::ErrorKind::InvalidInput => {
             mistakes.push(format!("{option}: {text:?} is not HOST:PORT of this machine ({error})"));
-            return vec![];
+            Vec::new()
         }
+        Err(error) => return Err(error),
     };
     if !insecure && addresses.iter().any(|address| !address.ip().is_loopback()) {
         mistakes.push(format!(
@@ -446,7 +456,7 @@ fn resolve(
              with --insecure"
         ));
     }
-    addresses
+    Ok(addresses)
 }
 
 #[cfg(test)]

@@ -20,6 +20,7 @@ use tokio::runtime::Runtime;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::JoinHandle;
 
+use crate::admin::placement::Placement;
 use crate::bootstrap::discovery::Discovery;
 use crate::bootstrap::foreign_peers::ForeignPeers;
 use crate::bootstrap::founders;
@@ -94,7 +95,10 @@ pub(crate) fn start(args: StartArgs) -> Result<(), NodeError> {
 /// # Errors
 /// [`NodeError::Listen`]. *Nothing was changed.*
 pub(crate) fn bind(settings: Settings, shutdown: Shutdown) -> Result<BoundNode, NodeError> {
-    let certificates = Certificates::open(&settings.security)?;
+    let certificates = Certificates::open(&settings.security).map_err(|error| match error {
+        NodeError::Tls(source) => NodeError::Certificate(source),
+        other => other,
+    })?;
     let listener = listen(&settings.listen)?;
     let optional =
         |addresses: &[SocketAddr]| (!addresses.is_empty()).then(|| listen(addresses)).transpose();
@@ -269,12 +273,13 @@ impl BoundNode {
         // there.
         let (accepting, closing) = (acceptor.run(prepare(listener)?), shutdown.clone());
         tokio::spawn(async move { closing.before(Phase::Closing, accepting).await });
+        let placement = Arc::new(Placement::new(settings.place, settings.address.clone()));
         if let Some(admin) = admin {
             tokio::spawn(admin::run(
                 prepare(admin)?,
                 admin_sender.clone(),
                 account_sender,
-                (Arc::clone(&counters), Arc::clone(&security)),
+                (Arc::clone(&counters), Arc::clone(&security), Arc::clone(&placement)),
                 shutdown.clone(),
             ));
         }
@@ -350,17 +355,10 @@ impl BoundNode {
             maps: map_sender,
         };
         let me: NodeId = recovered.identity.node;
-        // A directory that was moved here from another node replaces nobody.
-        let is_successor = |place: &Place| {
-            place.founder != Some(me) && place.has_created(recovered.identity.incarnation)
-        };
+        let is_successor = |place: &Place| place.is_successor(me, recovered.identity.incarnation);
         if let Some(place) = settings.place.filter(is_successor) {
-            tokio::spawn(founders::succeed(
-                place,
-                me,
-                settings.address.clone(),
-                Arc::clone(&security),
-            ));
+            let (address, security) = (settings.address.clone(), Arc::clone(&security));
+            tokio::spawn(founders::succeed((place, placement), me, address, security));
         }
         let config = settings.config_of(&recovered.identity);
         let clock = Clock::start();

@@ -266,6 +266,15 @@ pub struct ClusterMap {
 }
 
 impl ClusterMap {
+    /// Returns whether a node is a member, and a full voter of each shard that is to have a replica on it.
+    pub fn votes_as_planned(&self, node: NodeId) -> bool {
+        let votes = |entry: &ShardEntry| {
+            entry.voters.contains(&node) && (!entry.is_joint() || entry.outgoing.contains(&node))
+        };
+        let mut planned = self.shards.iter().filter(|entry| entry.goal.contains(&node));
+        self.member(node).is_some() && planned.all(votes)
+    }
+
     /// The map that a cluster starts with. `shards` holds an entry for every group, by id.
     pub fn initial(record: &ClusterRecord, shards: Vec<ShardEntry>) -> Self {
         let last = record.members.iter().map(|member| member.id.0).max().unwrap_or(0);
