@@ -19,8 +19,8 @@ impl Group {
         assert!(self.held_by_all <= commit, "only committed entries count as held by all");
         assert!(last.term <= term, "no entry is of a later term");
         assert!(
-            self.installing.is_none_or(|last| last.index > self.applied),
-            "a snapshot brings news"
+            self.installing.is_none_or(|last| last.index >= self.applied),
+            "a snapshot never goes back"
         );
         self.configurations.check_invariants(last.index);
         match &self.state {

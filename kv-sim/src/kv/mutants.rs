@@ -402,10 +402,12 @@ pub(super) const ALL: &[Mutant] = mutants! {
     Storage::ScrubSkipsLastLevel: "storage/cold-rot", 0, "convergence";
     Storage::CorruptBlockEndsStore: "storage/corrupt-all", 0, "keeps-data";
     Storage::RepairWithoutTombstones: "storage/corrupt-majority", 6, "durability";
-    Storage::HoleOmitsIntactKeys: "storage/corrupt-overlap", 0, "keeps-data";
+    Storage::HoleOmitsIntactKeys: "storage/corrupt-overlap", 6, "keeps-data";
     Storage::HoleShowsOldVersions: "storage/corrupt-overlap", 0, "linearizability";
-    Storage::LossWithoutFreezing: "storage/corrupt-overlap", 0, "durability";
+    Storage::LossWithoutFreezing: "storage/corrupt-overlap", 5, "durability";
     Core::ThawWithoutAsking: "storage/corrupt-overlap", 0, "durability";
+    Storage::BacklogIgnored: "storage/corrupt-overlap", 0, "linearizability";
+    Storage::RepairHidesOneRun: "storage/corrupt-overlap", 10, "linearizability";
     Storage::LossUncoversOldVersions: "storage/corrupt-single", 3, "linearizability";
     Storage::LossTrustsCache: "storage/corrupt-eventual", 18, "convergence";
     Storage::LostKeyReadsAsAbsent: "storage/corrupt-single", 0, "linearizability";

@@ -683,7 +683,7 @@ impl System for KvSystem {
     fn converged(&self, world: &World<'_, Self>) -> Result<(), String> {
         if self.scenario.expect == Expect::Refusal {
             if self.scenario.rotting.is_tables_only() {
-                judge::equal_replicas(world)?;
+                judge::repaired_if_possible(world)?;
             }
             return judge::refused(world);
         }

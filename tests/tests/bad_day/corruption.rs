@@ -226,6 +226,59 @@ fn a_key_that_is_corrupt_on_every_replica_costs_only_its_block() {
 }
 
 #[test]
+#[ignore = "slow"]
+fn replicas_that_stall_at_different_entries_lose_no_key() {
+    let mut cluster = Cluster::builder(3).options(&["--shards=1"]).start();
+    let rows: String = (0..600).map(|number| format!("k{number:04},{}\n", value(number))).collect();
+    cluster.kv("import - --no-header --timeout 60").input(rows).succeeds();
+    cluster.kv("cluster compact").succeeds();
+    // Nodes 2 and 3 will replay a write that needs their corrupt block, and node 1 has flushed after both.
+    for (number, node) in [(100, 3), (200, 1)] {
+        let (key, old) = (format!("k{number:04}"), Value::string(value(number)));
+        cluster
+            .client()
+            .cas(key.clone(), kv_client::Expect::Value(old), value(number + 1_000))
+            .unwrap();
+        cluster.client().put("other", "value").unwrap();
+        cluster.kv(&format!("cluster compact --node {node}")).succeeds();
+    }
+    (0..3).for_each(|at| cluster.kill(at));
+    for (at, number) in [300, 100, 200].into_iter().enumerate() {
+        flip_value(&table_with(&cluster, at, number), number);
+        cluster.restart(at);
+    }
+    let client = cluster.client().with_deadline(Duration::from_secs(60));
+    for number in 0..600 {
+        let expected = value(if [100, 200].contains(&number) { number + 1_000 } else { number });
+        let found = client.get(format!("k{number:04}")).unwrap().unwrap();
+        assert_eq!(found.value, Value::string(expected));
+    }
+    cluster.kv("export --timeout 60").succeeds();
+}
+
+fn table_with(cluster: &Cluster, at: usize, number: u32) -> PathBuf {
+    let part = &value(number).into_bytes()[500..520];
+    let paths =
+        fs::read_dir(cluster.data_dir(at).join("tree")).unwrap().map(|it| it.unwrap().path());
+    paths
+        .into_iter()
+        .find(|it| fs::read(it).unwrap().windows(part.len()).any(|it| it == part))
+        .unwrap()
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_shard_goes_on_when_the_last_node_that_might_have_a_key_is_replaced() {
+    let mut cluster = stalled_on_one_key(2);
+    cluster.start_another(true);
+    wait::until("a new member", || {
+        cluster.client().map().ok().filter(|it| it.map.members.len() == 4)
+    });
+    cluster.kv("cluster replace-node 3 4 --timeout 120").succeeds();
+    has_lost_only_one_block(&cluster);
+}
+
+#[test]
 fn a_key_that_is_corrupt_on_all_remaining_replicas_costs_only_its_block_after_a_recovery() {
     let mut cluster = stalled_on_one_key(2);
     doctor_says(&cluster, "'kv-node recover'");

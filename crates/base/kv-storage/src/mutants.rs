@@ -110,6 +110,10 @@ mutants! {
     TableAgesForgotten: "table-ages-forgotten",
     /// A copy has the tombstones that stand for lost versions, so they hide the intact ones of other replicas.
     LossSpreadsToCopies: "loss-spreads-to-copies",
+    /// The copy of a stalled replica counts as current, even for the keys that its unapplied entries write.
+    BacklogIgnored: "backlog-ignored",
+    /// A repair hides only the first older version that it finds, although another run has a newer one.
+    RepairHidesOneRun: "repair-hides-one-run",
     /// A key in a lost range reads as one that does not exist.
     LostKeyReadsAsAbsent: "lost-key-reads-as-absent",
     /// A compaction begins only if the disk has room for a second copy of all tables.

@@ -13,7 +13,7 @@ use super::stamps;
 use crate::node::contact::confirm;
 use crate::node::members::{formation, gossip, handover, zones};
 use crate::node::reads::safe_time;
-use crate::node::repair::{divergence, thawing};
+use crate::node::repair::{divergence, ranges, thawing};
 use crate::node::shared::phase::Phase;
 use crate::node::shared::waiting::ReplyTo;
 use crate::node::txn::finish;
@@ -86,10 +86,7 @@ impl Node {
                 self.snapshots.on_message(&mut self.core, from, message)
             }
             PeerMessage::Repair(message) => match *message {
-                RepairMessage::Fetch(range) => {
-                    let request = StorageRequest::CopyRange { to: from, range };
-                    self.core.outbox.push(Output::Store(request));
-                }
+                RepairMessage::Fetch(range) => ranges::on_fetch(&mut self.core, from, range),
                 RepairMessage::AskSize(shard) => self
                     .core
                     .outbox

@@ -21,9 +21,10 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use core::time::Duration;
 
+use kv_types::cluster::MemberState;
 use kv_types::id::{NodeId, ShardId};
 use kv_types::level::FormatLevel;
-use kv_types::storage::{StorageDamage, StorageRequest};
+use kv_types::storage::{Entry, StorageDamage, StorageRequest};
 use kv_types::time::Instant;
 use kv_types::wire::PeerMessage;
 use kv_types::wire::repair::{CorruptRange, Corruption, RangeCopy, RepairMessage, RowRange};
@@ -150,6 +151,14 @@ impl RangeRepair {
     }
 }
 
+/// Another replica asks for rows.
+pub(crate) fn on_fetch(core: &mut Core, to: NodeId, range: RowRange) {
+    let stalled = core.replicas.get(&range.shard).filter(|replica| replica.group.is_stalled());
+    let unapplied = stalled.into_iter().flat_map(|it| it.group.committed_after(it.store_applied));
+    let unapplied: Vec<Entry> = unapplied.cloned().collect();
+    core.outbox.push(Output::Store(StorageRequest::CopyRange { to, range, unapplied }));
+}
+
 /// Corruption that only a rebuild of the whole store can repair.
 pub(crate) fn needs_rebuild(core: &Core) -> Option<StorageDamage> {
     let is_beyond_repair = |range: &&CorruptRange| {
@@ -172,10 +181,17 @@ fn is_only_copy(core: &Core, shard: ShardId) -> bool {
         && (shard == ShardId::LOCAL || core.replicas.get(&shard).is_some_and(is_alone))
 }
 
+/// The other members of a shard, except for dead ones that are being removed. That removal would wait for the repair.
 pub(super) fn other_replicas(core: &Core, shard: ShardId) -> Vec<NodeId> {
     let members =
         core.replicas.get(&shard).into_iter().flat_map(|it| it.group.configuration().members());
-    members.filter(|member| *member != core.config.id).collect()
+    let is_given_up = |node: NodeId| {
+        let member = core.map.as_ref().and_then(|map| map.member(node));
+        let seen = core.gossip.as_ref().and_then(|it| it.gossip.state(node));
+        member.is_some_and(|it| it.state == MemberState::Leaving)
+            && seen.is_none_or(|state| !state.is_live())
+    };
+    members.filter(|member| *member != core.config.id && !is_given_up(*member)).collect()
 }
 
 /// Stops or resumes the applies of a shard, as the store has reported.

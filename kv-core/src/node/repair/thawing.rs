@@ -57,8 +57,7 @@ impl Thawing {
             return;
         };
         yielded.insert(from);
-        let mut have_all: bool =
-            replica.group.configuration().members().all(|it| yielded.contains(&it));
+        let mut have_all: bool = other_replicas(core, shard).iter().all(|it| yielded.contains(it));
         planted!(ThawWithoutAsking, have_all = true);
         if have_all && replica.group.configuration().is_member(core.config.id) {
             self.rounds.remove(&shard);

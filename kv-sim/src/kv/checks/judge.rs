@@ -6,7 +6,7 @@ use std::collections::btree_map::Entry;
 use kv_core::node::ShardStatus;
 use kv_core::tables::SortedMap;
 use kv_types::cluster::ClusterMap;
-use kv_types::id::{Address, KeyspaceId, NodeId, ShardId, Timestamp};
+use kv_types::id::{Address, KeyspaceId, LogIndex, NodeId, ShardId, Timestamp};
 use kv_types::level::FormatLevel;
 use kv_types::machine::{Summary, Transactions};
 use kv_types::op::{Found, Key};
@@ -145,6 +145,24 @@ pub(in crate::kv) fn refused(world: &World<'_, KvSystem>) -> Result<(), String> 
         Some((client, _)) => Err(format!("{client} still waits for an answer")),
         None => Ok(()),
     }
+}
+
+/// Checks that all corruption is repaired or given up. It stays if a replica that needs a snapshot may have the only
+/// copy, because nothing tells whether that is outdated. A block may span several shards, so one can hold up the others.
+pub(in crate::kv) fn repaired_if_possible(world: &World<'_, KvSystem>) -> Result<(), String> {
+    let map = newest_map(world).ok_or("no server has the shard map")?;
+    let is_blocked = |shard: ShardId| {
+        let statuses = replicas(world).filter_map(|(_, replica)| {
+            let status = replica.node().status().shards.into_iter().find(|it| it.shard == shard)?;
+            Some((status.last.index, replica.engine().has_corrupt_blocks(shard)))
+        });
+        let statuses: Vec<(LogIndex, bool)> = statuses.collect();
+        let end: Option<LogIndex> = statuses.iter().map(|(last, _)| *last).max();
+        statuses.iter().any(|(last, _)| Some(*last) < end)
+            && statuses.iter().all(|(last, is_corrupt)| *is_corrupt || Some(*last) < end)
+            && replicas(world).any(|(_, it)| it.node().catching_up().any(|it| it == shard))
+    };
+    if map.shards.iter().any(|it| is_blocked(it.shard)) { Ok(()) } else { equal_replicas(world) }
 }
 
 /// Returns true if all is well once nothing is broken: one leader per shard, all replicas equal,

@@ -8,10 +8,12 @@ use bytes::Bytes;
 use kv_types::id::{LogId, LogIndex, Timestamp};
 use kv_types::level::FormatLevel;
 use kv_types::machine::{Machine, decode_value};
-use kv_types::wire::repair::{CorruptRange, RangeCopy, RowRange};
+use kv_types::storage::Entry;
+use kv_types::wire::repair::{Backlog, CorruptRange, RangeCopy, RowRange};
 use kv_types::wire::snapshot::{ChunkContent, RowsBuilder, SnapshotChunk};
 
 use super::Engine;
+use super::backlog::backlog_of;
 use super::outgoing::read_page;
 use super::repair::Repair;
 use super::staging::{is_row, stored_key};
@@ -23,11 +25,11 @@ const LOCAL_ID_BYTES: usize = 4;
 const VERSION_BYTES: usize = 8;
 
 /// The first rows of a range, from any number of replicas.
-struct Page {
-    rows: Rows,
+pub(super) struct Page {
+    pub(super) rows: Rows,
     /// The stored key with which the next page begins; none at the end of the range.
     next: Option<Vec<u8>>,
-    holes: Vec<RowRange>,
+    pub(super) holes: Vec<RowRange>,
     /// The last entry that all of the replicas had applied.
     applied: LogIndex,
     readable_from: Timestamp,
@@ -59,11 +61,17 @@ impl Page {
                 // No version of the last key is as great, and no later key is smaller.
                 [&key[..key.len() - VERSION_BYTES], &[0xff; VERSION_BYTES + 1]].concat()
             });
-        // Replicas that apply entries have lost the same keys.
-        let has_same_losses: bool = !copy.is_stalled && !shard.machine.is_frozen();
-        let lost = copy.lost.iter().filter(|it| !(has_same_losses && is_lost(&shard.machine, it)));
-        let holes: Vec<RowRange> = copy.holes.iter().chain(lost).cloned().collect();
-        let (applied, is_stalled) = (copy.applied.index, copy.is_stalled);
+        let (applied, is_stalled) = (copy.applied.index, copy.backlog.is_some());
+        let own = shard.machine.lost().iter().filter_map(|it| it.rows.intersection(&copy.range));
+        let own: Vec<RowRange> = own.collect();
+        let mut holes: Vec<RowRange> = copy.holes.clone();
+        // Replicas that apply entries have lost the same keys, and must go on doing so.
+        if is_stalled || shard.machine.is_frozen() || own != copy.lost {
+            holes.extend_from_slice(&copy.lost);
+        }
+        if own != copy.lost && !shard.machine.is_frozen() {
+            holes.extend(own);
+        }
         Some(Self { rows, next, holes, applied, readable_from, is_stalled }.cut_at_next())
     }
 
@@ -79,7 +87,7 @@ impl Page {
         self.cut_at_next()
     }
 
-    fn cut_at_next(mut self) -> Self {
+    pub(super) fn cut_at_next(mut self) -> Self {
         if let Some(next) = &self.next {
             self.rows.split_off(next);
             self.holes.retain(|hole| hole.overlaps(&[], &next[LOCAL_ID_BYTES..]));
@@ -96,16 +104,22 @@ fn is_lost(machine: &Machine, hole: &RowRange) -> bool {
 impl Engine {
     /// Reads the first rows of a range, for another replica that has lost them. None if not even the first key can be
     /// read, and that may yet change.
-    pub(super) fn copy_range(&mut self, range: &RowRange) -> Option<RangeCopy> {
+    pub(super) fn copy_range(
+        &mut self,
+        range: &RowRange,
+        unapplied: &[Entry],
+    ) -> Option<RangeCopy> {
         self.tree.as_ref().filter(|_| self.damage.is_none())?;
         let has_rows: bool = self.has_rows(range.shard);
         let applied: LogId = if has_rows { self.applied(range.shard) } else { LogId::default() };
-        let is_stalled: bool = self.repairs.stalled.contains(&range.shard);
+        let stalled =
+            self.machine(range.shard).filter(|_| self.repairs.stalled.contains(&range.shard));
+        let backlog: Option<Backlog> = stalled.map(|machine| backlog_of(machine, unapplied, range));
         let lost = self.machine(range.shard).into_iter().flat_map(Machine::lost);
         let lost: Vec<RowRange> = lost.filter_map(|it| it.rows.intersection(range)).collect();
         let copy = |rows: RowsBuilder, is_last: bool, holes: Vec<RowRange>| {
             let chunk: SnapshotChunk = rows.seal(&RangeCopy::id(range.shard, applied), 0, is_last);
-            Some(RangeCopy { range: range.clone(), applied, chunk, holes, lost, is_stalled })
+            Some(RangeCopy { range: range.clone(), applied, chunk, holes, lost, backlog })
         };
         if !has_rows {
             return copy(RowsBuilder::new(Timestamp(0)), true, vec![range.clone()]);
@@ -199,15 +213,24 @@ impl Engine {
         }
         let mut may_lose: bool = is_from_all && self.may_lose_rows(shard);
         let mut pages: Vec<Page> = Vec::new();
-        for copy in copies {
-            let is_empty: bool = copy.applied == LogId::default();
+        let needed: LogIndex = tree.applied_needed(&repair.blocks, id);
+        for copy in copies.iter().filter(|copy| copy.applied != LogId::default()) {
             if copy.applied.index > shard.machine.applied().index {
                 // Then that replica will send the snapshot, so nothing that it has is lost.
                 may_lose &= self.repairs.stalled.contains(&range.shard);
-            } else if is_empty || tree.is_too_old(&repair.blocks, id, copy.applied.index) {
-                may_lose &= is_empty || copy.is_stalled;
+                continue;
+            }
+            let page: Page = Page::of(copy, shard)?;
+            if copy.applied.index >= needed {
+                pages.push(page);
+            } else if let Some(backlog) = &copy.backlog {
+                let has_nothing: bool = page.rows.is_empty();
+                let page = page.as_of(needed, (backlog, range), (&shard.machine, self.mutants));
+                // Rows that may be current are not given up without the operator.
+                may_lose &= page.is_some() || has_nothing;
+                pages.extend(page);
             } else {
-                pages.push(Page::of(copy, shard)?);
+                may_lose = false;
             }
         }
         let complete = pages.extract_if(.., |page| page.holes.is_empty());

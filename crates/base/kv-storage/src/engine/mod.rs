@@ -47,6 +47,7 @@
 
 mod abandon;
 mod applying;
+mod backlog;
 mod copies;
 mod eviction;
 mod freezing;
@@ -286,8 +287,8 @@ impl Engine {
                 None
             }
             StorageRequest::RemoveShard { shard } => self.remove_shard(*shard),
-            StorageRequest::CopyRange { to, range } => {
-                let copy = self.copy_range(range)?;
+            StorageRequest::CopyRange { to, range, unapplied } => {
+                let copy = self.copy_range(range, unapplied)?;
                 Some(StorageReply::RangeCopied { to: *to, copy: copy.into() })
             }
             StorageRequest::RepairRange { copies, is_from_all } => {

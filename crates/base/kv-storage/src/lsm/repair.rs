@@ -180,19 +180,14 @@ impl Tree {
         self.schedule.on_edit();
     }
 
-    /// Returns whether corrupt blocks may have rows of entries after `applied`, so that such a copy is of no use.
-    pub(crate) fn is_too_old(
-        &self,
-        corrupt: &CorruptBlocks,
-        local_id: u32,
-        applied: LogIndex,
-    ) -> bool {
-        planted!(self.disk.options.mutants, RepairFromOlderCopy, return false);
-        applied < corrupt.table.applied(local_id)
+    /// The last entry whose rows corrupt blocks may have. An older copy may be outdated.
+    pub(crate) fn applied_needed(&self, corrupt: &CorruptBlocks, local_id: u32) -> LogIndex {
+        planted!(self.disk.options.mutants, RepairFromOlderCopy, return LogIndex(0));
+        corrupt.table.applied(local_id)
     }
 
-    /// The rows that a copy contributes to corrupt blocks; none if the runs below them are newer than the copy. It must
-    /// not be [too old](Self::is_too_old).
+    /// The rows that a copy contributes to corrupt blocks; none if the runs below them are newer than the copy. Its
+    /// rows must be valid as of [`Tree::applied_needed`].
     ///
     /// # Errors
     /// [`TreeError`], if older runs cannot be read there either. *Nothing was changed.*
@@ -208,12 +203,13 @@ impl Tree {
             self.view.cache.blocks.clear();
         }
         let older: Vec<Run> = self.runs_below(&corrupt.table);
-        let below: BTreeMap<Vec<u8>, Row> = rows_below(corrupt, &older, copy)?;
+        let below: BTreeMap<Vec<u8>, Vec<Row>> = rows_below(corrupt, &older, copy)?;
         let mut lost = Rows::new();
         for (key, value) in copy.rows {
             let prefix: &[u8] = prefix_of(key);
             let is_below: bool = below
                 .get(prefix)
+                .and_then(|rows| rows.first())
                 .is_some_and(|(old, same)| old < key || (old == key && same == value));
             if corrupt.bounds.contains(key)
                 && corrupt.table.may_contain(bloom::hash(prefix))
@@ -223,7 +219,10 @@ impl Tree {
             }
         }
         planted!(mutants, RepairWithoutTombstones, return Ok(Some(lost)));
-        for (prefix, (key, value)) in &below {
+        let mut run_count: usize = usize::MAX;
+        planted!(mutants, RepairHidesOneRun, run_count = 1);
+        for (key, value) in below.values().flat_map(|rows| rows.iter().take(run_count)) {
+            let prefix: &[u8] = prefix_of(key);
             if is_tombstone(value) || is_of_feed(prefix) || copy.rows.contains_key(key) {
                 continue;
             }
@@ -277,17 +276,19 @@ impl Tree {
     }
 }
 
-/// For each key of a copy's range that the blocks may have held, the row that a read would find without them. During a
-/// merge, that need not be the newest one in the older runs.
+/// For each key of a copy's range that the blocks may have held, the row that a read would find without them. After a
+/// repair or during a merge, runs further down may have newer ones, which follow because a merge would uncover them.
 fn rows_below(
     corrupt: &CorruptBlocks,
     older: &[Run],
     copy: &Copy<'_>,
-) -> Result<BTreeMap<Vec<u8>, Row>, TreeError> {
-    let mut below: BTreeMap<Vec<u8>, Row> = BTreeMap::new();
+) -> Result<BTreeMap<Vec<u8>, Vec<Row>>, TreeError> {
+    let mut below: BTreeMap<Vec<u8>, Vec<Row>> = BTreeMap::new();
     _ = visit_rows_below(corrupt, older, (copy.from, copy.to), |key, value| {
-        let row = || (key.to_vec(), Bytes::copy_from_slice(value));
-        below.entry(prefix_of(key).to_vec()).or_insert_with(row);
+        let rows: &mut Vec<Row> = below.entry(prefix_of(key).to_vec()).or_default();
+        if rows.last().is_none_or(|(newest, _)| version_of(key) > version_of(newest)) {
+            rows.push((key.to_vec(), Bytes::copy_from_slice(value)));
+        }
         ControlFlow::Continue(())
     })?;
     Ok(below)

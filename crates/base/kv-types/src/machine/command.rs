@@ -17,9 +17,9 @@ use crate::id::{Address, Incarnation, KeyspaceId, NodeId, RequestId, ShardId, Ti
 use crate::index::Schema;
 use crate::keyspace::{Catalog, DEFAULT_NAME, KeyspaceChange};
 use crate::level::FormatLevel;
-use crate::op::WriteOp;
+use crate::op::{Key, WriteOp};
 use crate::oracle::Raise;
-use crate::txn::{Decision, Part, TxnId, TxnOutcome};
+use crate::txn::{Decision, Part, TxnId, TxnOutcome, TxnWrite};
 use crate::values::Moment;
 use crate::zones::ZoneChange;
 
@@ -219,6 +219,36 @@ enum StoredCommand<C> {
 }
 
 impl Command {
+    /// The keys of clients that the command may write or prepare, apart from those that a sweep removes; none if it does
+    /// not tell.
+    pub fn written_keys(&self) -> Option<Vec<Key>> {
+        match self {
+            Self::Write { op, .. } | Self::Update { op, .. } => {
+                (!matches!(op, WriteOp::Etcd { .. })).then(|| alloc::vec![op.key().clone()])
+            }
+            Self::Prepare { part: Part { writes, .. }, .. }
+            | Self::Decide { decision: Decision::Commit { writes, .. }, .. } => {
+                Some(writes.iter().map(TxnWrite::target).collect())
+            }
+            Self::Noop
+            | Self::Configuration(_)
+            | Self::RaiseWatermark { .. }
+            | Self::Decide { .. }
+            | Self::Finish { .. }
+            | Self::Forget { .. }
+            | Self::Level(_)
+            | Self::Sweep { .. }
+            | Self::Catalog(_)
+            | Self::Schema(_) => Some(Vec::new()),
+            Self::Meta(_)
+            | Self::RaiseBound(_)
+            | Self::RaiseTime(_)
+            | Self::ChangeKeyspace { .. }
+            | Self::Local(_)
+            | Self::ExpireLeases { .. } => None,
+        }
+    }
+
     /// Encodes the command for the log.
     pub fn encode(&self) -> Vec<u8> {
         codec::encode(&StoredCommand::V1(self))

@@ -216,8 +216,9 @@ impl Findings {
                 text += &format!("; it cannot apply the writes of {}", listed(&report.stalled));
             }
             let advice = "Check the drive, and start the nodes that are down: the keys are repaired from any replica \
-                          that can read them, and are given up only once all have answered. If the other nodes are \
-                          gone for good, use 'kv-node recover' on one that is left, or restore a backup.";
+                          that can read them, and are given up only once all have answered. Stop and replace a node \
+                          that is gone for good or never catches up. Otherwise, stop all nodes and use \
+                          'kv-node recover' on one of them, or restore a backup.";
             self.add((Critical, Topic::Damage), &[*node], text, advice);
         }
         if report.corrupt.is_empty() && !report.stalled.is_empty() {

@@ -33,9 +33,15 @@ pub struct RowRange {
 
 impl RowRange {
     /// The range of one row.
-    pub(crate) fn of_row(shard: ShardId, row: &Key) -> Self {
+    pub fn of_row(shard: ShardId, row: &Key) -> Self {
         let stored: Bytes = stored(row);
         Self { shard, from: stored.clone(), last: Some(stored) }
+    }
+
+    /// All rows of a shard that are no keys of clients.
+    pub fn of_internal_rows(shard: ShardId) -> Self {
+        let from = Bytes::copy_from_slice(&KeyspaceId::CLIENTS_END.to_be_bytes());
+        Self { shard, from, last: None }
     }
 
     /// Returns whether any version of a row may be in the range.
@@ -208,8 +214,17 @@ pub struct RangeCopy {
     pub holes: Vec<RowRange>,
     /// The parts that it has [lost](crate::machine::Machine::lost).
     pub lost: Vec<RowRange>,
-    /// True if the replica applies no entries, so that it will have no newer copy.
-    pub is_stalled: bool,
+    /// Set if the replica applies no entries, so that it will have no newer copy.
+    pub backlog: Option<Backlog>,
+}
+
+/// What the committed entries that a stalled replica has not applied may write in a range.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Backlog {
+    /// The last entry that this covers.
+    pub until: LogIndex,
+    /// The keys in order, each with the first entry that may write it.
+    pub writes: Vec<(Key, LogIndex)>,
 }
 
 impl RangeCopy {

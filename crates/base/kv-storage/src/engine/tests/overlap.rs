@@ -5,7 +5,7 @@ use kv_types::id::NodeId;
 use kv_types::wire::repair::{Candidacy, RangeCopy, RowRange};
 use kv_types::wire::snapshot::{ChunkContent, SnapshotRow};
 
-use super::repair::{KEY_COUNT, Logs, Replica, SHARDS, append, raise_level};
+use super::repair::{KEY_COUNT, Logs, Replica, SHARDS, append, numbered, raise_level};
 use super::*;
 use crate::mutants::{Mutant, finds};
 
@@ -31,7 +31,8 @@ fn replicas(rng: &mut Rng, logs: &mut Logs, mutants: Mutants) -> [Replica; 3] {
 }
 
 fn copy_from(source: &mut Replica, range: &RowRange) -> Option<RangeCopy> {
-    let request = StorageRequest::CopyRange { to: NodeId(1), range: range.clone() };
+    let request =
+        StorageRequest::CopyRange { to: NodeId(1), range: range.clone(), unapplied: Vec::new() };
     let StorageReply::RangeCopied { copy, .. } = source.engine.execute(&request)? else { panic!() };
     Some(*copy)
 }
@@ -176,6 +177,82 @@ fn restart_check(mutants: Mutants) {
 #[test]
 fn an_old_table_is_repaired_from_an_older_replica_after_a_restart() {
     finds(Mutant::TableAgesForgotten, restart_check);
+}
+
+/// One replica is stalled by its own corruption, and has the only intact copy of a newer table of another.
+fn backlog_check(mutants: Mutants) {
+    let (mut rescued_count, mut lost_count) = (0, 0);
+    for seed in 0..kv_features::scaled(100, 3_000) {
+        let (mut rng, mut logs) = (Rng::fork(seed, "backlog"), Logs::new());
+        let [mut ahead, mut behind, mut intact] = replicas(&mut rng, &mut logs, mutants);
+        (0..3).for_each(|_| behind.rot(&mut rng));
+        behind.scrub();
+        append(&mut logs, &mut rng, 30);
+        [&mut ahead, &mut behind, &mut intact].into_iter().for_each(|it| it.follow(&logs, 0));
+        behind.work(u64::MAX);
+        ahead.engine.flush().unwrap();
+        ahead.engine.execute(&StorageRequest::Compact);
+        ahead.work(u64::MAX);
+        (0..3).for_each(|_| ahead.rot(&mut rng));
+        ahead.scrub();
+        let unapplied = |shard, of: &Replica| {
+            logs[&shard][of.engine.applied(shard).index.0 as usize..].to_vec()
+        };
+        for _ in 0..30 {
+            for replica in [&mut ahead, &mut behind] {
+                replica.engine.look_at_space();
+                replica.work(u64::MAX);
+            }
+            for range in ahead.corruption.ranges.clone().into_iter().map(|it| it.rows) {
+                let unapplied = unapplied(range.shard, &behind);
+                let request = StorageRequest::CopyRange { to: NodeId(1), range, unapplied };
+                if let Some(StorageReply::RangeCopied { copy, .. }) =
+                    behind.engine.execute(&request)
+                {
+                    let request =
+                        StorageRequest::RepairRange { copies: vec![*copy], is_from_all: true };
+                    ahead.engine.execute(&request);
+                }
+            }
+        }
+        assert_eq!(ahead.corruption.ranges, [], "seed {seed}");
+        for (shard, key) in
+            SHARDS.into_iter().flat_map(|it| (0..KEY_COUNT).map(move |key| (it, key)))
+        {
+            let writes = |entry: &Entry| {
+                Command::decode(&entry.payload)
+                    .unwrap()
+                    .written_keys()
+                    .unwrap()
+                    .contains(&numbered(key))
+            };
+            let has_copy = matches!(behind.get(shard, key, u64::MAX), Ok(Answer::Found(Some(_))))
+                && !unapplied(shard, &behind).iter().any(writes);
+            rescued_count += usize::from(has_copy && behind.corruption.stalled.contains(&shard));
+            match ahead.get(shard, key, u64::MAX) {
+                Err(ReadError::Lost(_)) if !has_copy => lost_count += 1,
+                found => assert_eq!(found, intact.get(shard, key, u64::MAX), "seed {seed}: {key}"),
+            }
+        }
+    }
+    assert!(lost_count > 0 && rescued_count > 0, "{lost_count} lost, {rescued_count} rescued");
+}
+
+#[test]
+fn a_stalled_replica_supplies_the_keys_that_have_not_changed_since() {
+    finds(Mutant::BacklogIgnored, backlog_check);
+}
+
+#[test]
+fn the_metadata_have_no_ages_until_the_upgrade_is_finalized() {
+    let (mut replica, mut logs) = (Replica::new(Mutants::NONE), Logs::new());
+    append(&mut logs, &mut Rng::fork(0, "ages"), 10);
+    replica.follow(&logs, 0);
+    assert_eq!(replica.engine.state.encode(&[], &[])[0], 6, "release 0.5.0 reads no other version");
+    let payload = Command::Level(kv_types::level::FormatLevel::NEWEST).encode().into();
+    let index = logs[&SHARDS[0]].len() as u64 + 1;
+    replica.engine.apply(SHARDS[0], &[Entry { id: LogId::new(1, index), payload }]);
+    assert_eq!(replica.engine.state.encode(&[], &[])[0], 7);
 }
 
 #[test]

@@ -89,7 +89,7 @@ impl Replica {
     }
 
     fn fetch(&mut self, range: RowRange, source: &mut Self) {
-        let request = StorageRequest::CopyRange { to: NodeId(1), range };
+        let request = StorageRequest::CopyRange { to: NodeId(1), range, unapplied: Vec::new() };
         if let Some(StorageReply::RangeCopied { copy, .. }) = source.engine.execute(&request) {
             self.engine
                 .execute(&StorageRequest::RepairRange { copies: vec![*copy], is_from_all: false });
@@ -136,7 +136,7 @@ impl Replica {
     }
 }
 
-fn numbered(number: u64) -> Key {
+pub(super) fn numbered(number: u64) -> Key {
     key(0, format!("key-{number:02}").as_bytes())
 }
 

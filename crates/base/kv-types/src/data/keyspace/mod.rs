@@ -82,6 +82,9 @@ impl KeyspaceId {
         self.0 < SCRIPTS
     }
 
+    /// The first id that is not [of clients](Self::is_of_clients).
+    pub(crate) const CLIENTS_END: u32 = SCRIPTS;
+
     /// Returns whether this is an [eventual](crate::eventual) keyspace.
     pub const fn is_eventual(self) -> bool {
         self.0 >= EVENTUAL && self.is_of_clients()

@@ -78,6 +78,11 @@ impl From<Value> for Datum {
 }
 
 impl Datum {
+    /// Returns whether the value or one of its fields has a TTL.
+    pub fn expires(&self) -> bool {
+        self.due().is_some()
+    }
+
     /// Bytes of the content.
     pub fn size(&self) -> usize {
         let (Self::String(body) | Self::Record(Record { body, .. })) = self;

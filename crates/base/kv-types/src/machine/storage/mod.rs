@@ -156,6 +156,8 @@ pub enum StorageRequest {
         to: NodeId,
         /// The rows.
         range: RowRange,
+        /// If the shard is stalled: its committed entries that wait.
+        unapplied: Vec<Entry>,
     },
     /// Take rows of other replicas in place of corrupt ones. If they are of use, [`StorageReply::Corruption`] follows.
     RepairRange {
