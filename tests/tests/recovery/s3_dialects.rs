@@ -268,7 +268,7 @@ fn a_large_backup_is_written_conditionally_if_the_server_can() {
 }
 
 #[test]
-#[ignore = "uploads 4.3 GB to a mock"]
+#[ignore = "slow"]
 fn all_parts_but_the_last_have_one_size() {
     const IS_CHILD: &str = "KV_TEST_UPLOAD";
     // The settings come from the environment, so another process uploads.

@@ -148,7 +148,7 @@ pub(in crate::kv) fn refused(world: &World<'_, KvSystem>) -> Result<(), String> 
 }
 
 /// Checks that all corruption is repaired or given up. It stays if a replica that needs a snapshot may have the only
-/// copy, because nothing tells whether that is outdated. A block may span several shards, so one can hold up the others.
+/// copy, because nothing tells whether that is outdated. A block may span several shards, which all wait then.
 pub(in crate::kv) fn repaired_if_possible(world: &World<'_, KvSystem>) -> Result<(), String> {
     let map = newest_map(world).ok_or("no server has the shard map")?;
     let is_blocked = |shard: ShardId| {

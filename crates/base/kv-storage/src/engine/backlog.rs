@@ -44,7 +44,7 @@ pub(super) fn backlog_of(machine: &Machine, entries: &[Entry], range: &RowRange)
 impl Page {
     /// Makes the page valid as of a later entry, with a hole for each key that may have changed. None if it has a row
     /// of which that cannot be told.
-    pub(super) fn as_of(
+    pub(super) fn valid_at(
         mut self,
         index: LogIndex,
         (backlog, range): (&Backlog, &RowRange),

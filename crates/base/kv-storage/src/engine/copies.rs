@@ -24,6 +24,9 @@ use crate::lsm::{ReadView, Tree, TreeError, Watermarks};
 const LOCAL_ID_BYTES: usize = 4;
 const VERSION_BYTES: usize = 8;
 
+/// The key with which a read would go on, or the error that has ended it.
+type NextKey = Result<Option<Vec<u8>>, TreeError>;
+
 /// The first rows of a range, from any number of replicas.
 pub(super) struct Page {
     pub(super) rows: Rows,
@@ -155,7 +158,7 @@ impl Engine {
         &self,
         range: &RowRange,
         holes: Option<&[RowRange]>,
-    ) -> Option<(RowsBuilder, Result<Option<Vec<u8>>, TreeError>)> {
+    ) -> Option<(RowsBuilder, NextKey)> {
         let (view, shard): (&ReadView, &Shard) =
             (self.tree.as_ref()?.current(), self.state.shards.get(&range.shard)?);
         let mut watermarks = Watermarks::everywhere(Timestamp::MAX);
@@ -225,7 +228,7 @@ impl Engine {
                 pages.push(page);
             } else if let Some(backlog) = &copy.backlog {
                 let has_nothing: bool = page.rows.is_empty();
-                let page = page.as_of(needed, (backlog, range), (&shard.machine, self.mutants));
+                let page = page.valid_at(needed, (backlog, range), (&shard.machine, self.mutants));
                 // Rows that may be current are not given up without the operator.
                 may_lose &= page.is_some() || has_nothing;
                 pages.extend(page);

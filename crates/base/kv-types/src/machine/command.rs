@@ -219,8 +219,8 @@ enum StoredCommand<C> {
 }
 
 impl Command {
-    /// The keys of clients that the command may write or prepare, apart from those that a sweep removes; none if it does
-    /// not tell.
+    /// The keys of clients that the command may write or prepare, apart from those that a sweep removes; none if it
+    /// does not tell.
     pub fn written_keys(&self) -> Option<Vec<Key>> {
         match self {
             Self::Write { op, .. } | Self::Update { op, .. } => {

@@ -81,7 +81,9 @@ fn without_foreign_names(listing: &str, entry: &str, field: &str) -> String {
 fn has_control_reference(name: &str) -> bool {
     let mut numbers = name.split("&#").skip(1).filter_map(|rest| rest.split(';').next());
     numbers.any(|number| {
-        let code = number.strip_prefix('x').map_or(number.parse(), |it| u8::from_str_radix(it, 16));
+        let code = number
+            .strip_prefix('x')
+            .map_or_else(|| number.parse(), |it| u8::from_str_radix(it, 16));
         code.is_ok_and(|code| code.is_ascii_control())
     })
 }

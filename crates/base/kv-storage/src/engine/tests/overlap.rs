@@ -249,7 +249,7 @@ fn the_metadata_have_no_ages_until_the_upgrade_is_finalized() {
     append(&mut logs, &mut Rng::fork(0, "ages"), 10);
     replica.follow(&logs, 0);
     assert_eq!(replica.engine.state.encode(&[], &[])[0], 6, "release 0.5.0 reads no other version");
-    let payload = Command::Level(kv_types::level::FormatLevel::NEWEST).encode().into();
+    let payload = Command::Level(FormatLevel::NEWEST).encode().into();
     let index = logs[&SHARDS[0]].len() as u64 + 1;
     replica.engine.apply(SHARDS[0], &[Entry { id: LogId::new(1, index), payload }]);
     assert_eq!(replica.engine.state.encode(&[], &[])[0], 7);
