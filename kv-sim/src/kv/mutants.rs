@@ -404,9 +404,9 @@ pub(super) const ALL: &[Mutant] = mutants! {
     Storage::RepairWithoutTombstones: "storage/corrupt-majority", 6, "durability";
     Storage::HoleOmitsIntactKeys: "storage/corrupt-overlap", 6, "keeps-data";
     Storage::HoleShowsOldVersions: "storage/corrupt-overlap", 0, "linearizability";
-    Storage::LossWithoutFreezing: "storage/corrupt-overlap", 5, "durability";
-    Core::ThawWithoutAsking: "storage/corrupt-overlap", 0, "durability";
-    Storage::BacklogIgnored: "storage/corrupt-overlap", 0, "linearizability";
+    Storage::LossWithoutFreezing: "storage/corrupt-overlap", 6, "durability";
+    Core::ThawWithoutAsking: "storage/corrupt-overlap", 99, "durability";
+    Storage::BacklogIgnored: "storage/corrupt-overlap", 1, "linearizability";
     Storage::RepairHidesOneRun: "storage/corrupt-overlap", 10, "linearizability";
     Storage::LossUncoversOldVersions: "storage/corrupt-single", 3, "linearizability";
     Storage::LossTrustsCache: "storage/corrupt-eventual", 18, "convergence";
