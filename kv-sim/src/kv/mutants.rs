@@ -408,6 +408,7 @@ pub(super) const ALL: &[Mutant] = mutants! {
     Core::ThawWithoutAsking: "storage/corrupt-overlap", 99, "durability";
     Storage::BacklogIgnored: "storage/corrupt-overlap", 1, "linearizability";
     Storage::RepairHidesOneRun: "storage/corrupt-overlap", 10, "linearizability";
+    Storage::RepairBelowLoss: "storage/corrupt-overlap", 0, "linearizability";
     Storage::LossUncoversOldVersions: "storage/corrupt-single", 3, "linearizability";
     Storage::LossTrustsCache: "storage/corrupt-eventual", 18, "convergence";
     Storage::LostKeyReadsAsAbsent: "storage/corrupt-single", 0, "linearizability";

@@ -114,6 +114,8 @@ mutants! {
     BacklogIgnored: "backlog-ignored",
     /// A repair hides only the first older version that it finds, although another run has a newer one.
     RepairHidesOneRun: "repair-hides-one-run",
+    /// A repair puts a version below the tombstone that stands for it, so that reads and snapshots disagree.
+    RepairBelowLoss: "repair-below-loss",
     /// A key in a lost range reads as one that does not exist.
     LostKeyReadsAsAbsent: "lost-key-reads-as-absent",
     /// A compaction begins only if the disk has room for a second copy of all tables.

@@ -14,6 +14,8 @@ use kv_types::storage::Entry;
 use kv_types::wire::repair::{Backlog, RowRange};
 
 use super::copies::Page;
+use super::stored::Shard;
+use crate::lsm::Tree;
 use crate::mutants::Mutants;
 
 /// The most bytes of keys that a backlog lists, so that it fits into a message beside the rows.
@@ -48,16 +50,19 @@ impl Page {
         mut self,
         index: LogIndex,
         (backlog, range): (&Backlog, &RowRange),
-        (machine, mutants): (&Machine, Mutants),
+        (shard, tree): (&Shard, &Tree),
+        mutants: Mutants,
     ) -> Option<Self> {
+        let machine: &Machine = &shard.machine;
         let key_of = |stored: &[u8]| StoredKey(stored.into()).decode().ok().map(|(_, key, _)| key);
-        // Sweeps name no keys. They remove those that expire, and those of dropped keyspaces.
+        // Sweeps name no keys. They remove those that have expired, and those of dropped keyspaces.
         let is_stable = |(stored, value): (&Vec<u8>, &Bytes)| {
             let is_kept = |key: Key| {
                 key.keyspace.is_of_clients() && machine.watermark_of(key.keyspace) < Timestamp::MAX
             };
             key_of(stored).is_some_and(is_kept)
-                && decode_value(value).is_ok_and(|datum| datum.is_none_or(|it| !it.expires()))
+                && decode_value(value)
+                    .is_ok_and(|datum| datum.is_none_or(|it| !it.expires_by(machine.newest())))
         };
         if backlog.until < index || !self.rows.iter().all(is_stable) {
             return None;
@@ -72,7 +77,14 @@ impl Page {
         self.rows.retain(|stored, _| {
             key_of(stored).is_some_and(|it| changed.binary_search(&&it).is_err())
         });
-        self.holes.extend(changed.into_iter().map(|key| RowRange::of_row(range.shard, key)));
+        tree.forget_cached_blocks();
+        for key in changed {
+            // If a newer table has the key, only its past is unknown.
+            match tree.current().get(&StoredKey::prefix(shard.local_id, key), Timestamp::MAX) {
+                Ok(Some((version, _))) => self.readable_from = self.readable_from.max(version),
+                Ok(None) | Err(_) => self.holes.push(RowRange::of_row(range.shard, key)),
+            }
+        }
         self.holes.extend(RowRange::of_internal_rows(range.shard).intersection(range));
         Some(self.cut_at_next())
     }

@@ -35,8 +35,8 @@ pub(super) struct Page {
     pub(super) holes: Vec<RowRange>,
     /// The last entry that all of the replicas had applied.
     applied: LogIndex,
-    readable_from: Timestamp,
-    /// True if none of the replicas applies entries.
+    pub(super) readable_from: Timestamp,
+    /// True if the replica that had applied the least will apply no more.
     is_stalled: bool,
 }
 
@@ -84,9 +84,9 @@ impl Page {
         self.holes = self.holes.iter().flat_map(in_both).collect();
         self.rows.extend(other.rows);
         self.next = self.next.into_iter().chain(other.next).min();
-        self.applied = self.applied.min(other.applied);
+        (self.applied, self.is_stalled) =
+            (self.applied, self.is_stalled).min((other.applied, other.is_stalled));
         self.readable_from = self.readable_from.max(other.readable_from);
-        self.is_stalled &= other.is_stalled;
         self.cut_at_next()
     }
 
@@ -216,7 +216,11 @@ impl Engine {
         }
         let mut may_lose: bool = is_from_all && self.may_lose_rows(shard);
         let mut pages: Vec<Page> = Vec::new();
-        let needed: LogIndex = tree.applied_needed(&repair.blocks, id);
+        let mut needed: LogIndex = tree.applied_needed(&repair.blocks, id);
+        // The newer tables no longer hide an outdated row there.
+        if shard.machine.lost().iter().any(|it| it.rows.intersection(range).is_some()) {
+            needed = needed.max(tree.flushed(id));
+        }
         for copy in copies.iter().filter(|copy| copy.applied != LogId::default()) {
             if copy.applied.index > shard.machine.applied().index {
                 // Then that replica will send the snapshot, so nothing that it has is lost.
@@ -228,7 +232,7 @@ impl Engine {
                 pages.push(page);
             } else if let Some(backlog) = &copy.backlog {
                 let has_nothing: bool = page.rows.is_empty();
-                let page = page.valid_at(needed, (backlog, range), (&shard.machine, self.mutants));
+                let page = page.valid_at(needed, (backlog, range), (shard, tree), self.mutants);
                 // Rows that may be current are not given up without the operator.
                 may_lose &= page.is_some() || has_nothing;
                 pages.extend(page);

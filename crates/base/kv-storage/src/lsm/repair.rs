@@ -147,9 +147,8 @@ impl Tree {
     ) -> Result<Option<Rows>, TreeError> {
         let (mut tombstones, mut bytes): (Rows, u64) = Default::default();
         planted!(self.disk.options.mutants, LossUncoversOldVersions, return Ok(Some(tombstones)));
-        // An intact copy in the cache would keep the reads below from failing, and is gone after a restart.
         if !planted!(self.disk.options.mutants, LossTrustsCache) {
-            self.view.cache.blocks.clear();
+            self.forget_cached_blocks();
         }
         let older: Vec<Run> = self.runs_below(&corrupt.table);
         let visited = visit_rows_below(corrupt, &older, bounds, |key, value| {
@@ -165,6 +164,11 @@ impl Tree {
             if bytes > bytes_max { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
         })?;
         Ok(visited.is_continue().then_some(tombstones))
+    }
+
+    /// Makes each read of a corrupt block fail. An intact copy in the cache would be gone after a restart.
+    pub(crate) fn forget_cached_blocks(&self) {
+        self.view.cache.blocks.clear();
     }
 
     /// Tries corrupt blocks again, because an I/O error may pass.
@@ -186,6 +190,11 @@ impl Tree {
         corrupt.table.applied(local_id)
     }
 
+    /// The last entry of a local id that any table has.
+    pub(crate) fn flushed(&self, local_id: u32) -> LogIndex {
+        self.watermarks.applied.get(&local_id).copied().unwrap_or_default()
+    }
+
     /// The rows that a copy contributes to corrupt blocks; none if the runs below them are newer than the copy. Its
     /// rows must be valid as of [`Tree::applied_needed`].
     ///
@@ -199,8 +208,7 @@ impl Tree {
         let mutants = self.disk.options.mutants;
         let local_id: u32 = local_id_of(copy.from);
         if copy.gaps != Gaps::Nowhere {
-            // As in `tombstones_for`.
-            self.view.cache.blocks.clear();
+            self.forget_cached_blocks();
         }
         let older: Vec<Run> = self.runs_below(&corrupt.table);
         let below: BTreeMap<Vec<u8>, Vec<Row>> = rows_below(corrupt, &older, copy)?;
@@ -214,6 +222,7 @@ impl Tree {
             if corrupt.bounds.contains(key)
                 && corrupt.table.may_contain(bloom::hash(prefix))
                 && !is_below
+                && !self.is_given_up(key)
             {
                 lost.insert(key.clone(), value.clone());
             }
@@ -245,6 +254,15 @@ impl Tree {
             lost.entry(tombstone).or_insert_with(|| encode_value(None));
         }
         Ok(Some(lost))
+    }
+
+    /// Returns whether a newer run has a tombstone that stands for this version. Below it, the version would be hidden
+    /// from reads, but not from a merge.
+    fn is_given_up(&self, key: &[u8]) -> bool {
+        let version = Timestamp(version_of(key));
+        let found = self.view.get(prefix_of(key), version);
+        matches!(found, Ok(Some((older, value))) if older < version && is_tombstone(&value))
+            && !planted!(self.disk.options.mutants, RepairBelowLoss)
     }
 
     /// The runs that are older than a table.

@@ -121,7 +121,8 @@ impl Progress {
                 // The only copy of a block is given up only after several retries.
                 let awaits_retries: bool =
                     replicas(world).count() == 1 && replica.engine().has_corrupt_blocks(shard);
-                let is_healthy: bool = is_healthy && !awaits_retries;
+                let is_healthy: bool =
+                    is_healthy && !awaits_retries && !replica.engine().is_frozen(shard);
                 groups.entry(shard).or_default().push(Member {
                     server,
                     node,

@@ -78,9 +78,9 @@ impl From<Value> for Datum {
 }
 
 impl Datum {
-    /// Returns whether the value or one of its fields has a TTL.
-    pub fn expires(&self) -> bool {
-        self.due().is_some()
+    /// Returns whether the value or one of its fields has expired at a time.
+    pub fn expires_by(&self, at: Timestamp) -> bool {
+        self.due().is_some_and(|due| due <= at.millis())
     }
 
     /// Bytes of the content.
