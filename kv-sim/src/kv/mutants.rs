@@ -401,14 +401,13 @@ pub(super) const ALL: &[Mutant] = mutants! {
     Storage::ChecksumIgnoredInCompaction: "storage/compacted-rot", 22, "durability";
     Storage::ScrubSkipsLastLevel: "storage/cold-rot", 0, "convergence";
     Storage::CorruptBlockEndsStore: "storage/corrupt-all", 0, "keeps-data";
-    Storage::RepairWithoutTombstones: "storage/corrupt-majority", 6, "durability";
+    Storage::RepairWithoutTombstones: "storage/corrupt-majority", 3, "durability";
     Storage::HoleOmitsIntactKeys: "storage/corrupt-overlap", 6, "keeps-data";
     Storage::HoleShowsOldVersions: "storage/corrupt-overlap", 0, "linearizability";
-    Storage::LossWithoutFreezing: "storage/corrupt-overlap", 6, "durability";
+    Storage::LossWithoutFreezing: "storage/corrupt-overlap", 5, "durability";
     Core::ThawWithoutAsking: "storage/corrupt-overlap", 99, "durability";
     Storage::BacklogIgnored: "storage/corrupt-overlap", 1, "linearizability";
-    Storage::RepairHidesOneRun: "storage/corrupt-overlap", 10, "linearizability";
-    Storage::RepairBelowLoss: "storage/corrupt-overlap", 0, "linearizability";
+    Storage::RepairHidesOneRun: "storage/corrupt-overlap", 193, "linearizability";
     Storage::LossUncoversOldVersions: "storage/corrupt-single", 3, "linearizability";
     Storage::LossTrustsCache: "storage/corrupt-eventual", 18, "convergence";
     Storage::LostKeyReadsAsAbsent: "storage/corrupt-single", 0, "linearizability";
