@@ -248,6 +248,14 @@ impl Engine {
             return None;
         }
 
+        // A table may begin with the tombstone of a lost version. The copy begins behind that version then, and has
+        // only the older ones that the tombstone hid.
+        let first: &[u8] = &from[..from.len().saturating_sub(VERSION_BYTES).max(LOCAL_ID_BYTES)];
+        let row: &[u8] = &first[LOCAL_ID_BYTES..];
+        let is_first_lost = |it: &CorruptRange| it.rows.overlaps(row, &[row, &[0]].concat());
+        if !page.rows.contains_key(from) && shard.machine.lost().iter().any(is_first_lost) {
+            page.rows.retain(|key, _| key[..key.len() - VERSION_BYTES] != *first);
+        }
         let gaps: Gaps = if page.holes.is_empty() { Gaps::Nowhere } else { Gaps::InPlaces };
         let to: Vec<u8> = page.next.clone().unwrap_or_else(|| (id + 1).to_be_bytes().into());
         let mut copy = Copy { from, to: &to, rows: &page.rows, applied: page.applied, gaps };

@@ -243,6 +243,61 @@ fn a_stalled_replica_supplies_the_keys_that_have_not_changed_since() {
     finds(Mutant::BacklogIgnored, backlog_check);
 }
 
+/// The newer version of a key is given up, and then the table of the older one is repaired from an intact replica.
+fn below_loss_check(mutants: Mutants, (target, padding_count): (u64, u64)) {
+    let (shard, mut logs) = (SHARDS[0], Logs::new());
+    raise_level(&mut logs);
+    let [mut victim, mut intact] = [mutants; 2].map(Replica::new);
+    for (value, padding_count) in [("older value", padding_count), ("newer value", target + 1)] {
+        let log = logs.get_mut(&shard).unwrap();
+        for number in 0..=padding_count {
+            let value = Value::string(if number == target { value } else { "padding" });
+            log.push(write_entry(
+                log.len() as u64 + 1,
+                WriteOp::Put { key: numbered(number), value },
+            ));
+        }
+        [&mut victim, &mut intact].into_iter().for_each(|it| it.follow(&logs, 0));
+        victim.engine.flush().unwrap();
+        if padding_count > 100 {
+            victim.engine.execute(&StorageRequest::Compact);
+            victim.work(u64::MAX);
+        }
+    }
+    let rot = |replica: &mut Replica, value: &str| {
+        for path in replica.tables() {
+            let mut bytes = Vec::new();
+            crate::vfs::read_all(&*replica.disk.open(&path).unwrap(), &mut bytes).unwrap();
+            if let Some(at) = bytes.windows(value.len()).position(|it| it == value.as_bytes()) {
+                replica.disk.rot(&path, at as u64, 0).unwrap();
+            }
+        }
+        replica.scrub();
+    };
+    rot(&mut victim, "newer value");
+    give_up_alone(&mut victim);
+    rot(&mut victim, "older value");
+    for range in victim.corruption.ranges.clone() {
+        (0..8).for_each(|_| victim.engine.look_at_space());
+        let copies = copy_from(&mut intact, &range.rows).into_iter().collect();
+        victim.engine.execute(&StorageRequest::RepairRange { copies, is_from_all: true });
+    }
+    victim.work(u64::MAX);
+    assert_matches!(victim.get(shard, target, u64::MAX), Err(ReadError::Lost(_)));
+    let rows = victim.engine.rows(shard).unwrap();
+    assert!(
+        rows.iter().all(|(key, ..)| *key != numbered(target)),
+        "a snapshot has what reads find"
+    );
+}
+
+#[test]
+fn a_repair_of_an_older_table_uncovers_no_version_that_was_given_up() {
+    // With little padding, the tombstone gets into the block of the older version.
+    below_loss_check(Mutants::NONE, (0, 1));
+    finds(Mutant::RepairBelowLoss, |mutants| below_loss_check(mutants, (1, 2_000)));
+}
+
 #[test]
 fn the_metadata_have_no_ages_until_the_upgrade_is_finalized() {
     let (mut replica, mut logs) = (Replica::new(Mutants::NONE), Logs::new());

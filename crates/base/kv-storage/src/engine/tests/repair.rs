@@ -13,7 +13,7 @@ pub(super) const KEY_COUNT: u64 = 40;
 
 /// A replica of both shards.
 pub(super) struct Replica {
-    disk: SimDisk,
+    pub(super) disk: SimDisk,
     pub(super) engine: Engine,
     options: TreeOptions,
     pub(super) corruption: Corruption,
@@ -67,7 +67,7 @@ impl Replica {
         }
     }
 
-    fn tables(&self) -> Vec<String> {
+    pub(super) fn tables(&self) -> Vec<String> {
         let mut names = self.disk.list(TREE_FOLDER).unwrap();
         names.retain(|name| name.ends_with(".kvt"));
         names.into_iter().map(|name| format!("{TREE_FOLDER}/{name}")).collect()
