@@ -158,6 +158,10 @@ pub(in crate::kv) fn repaired_if_possible(world: &World<'_, KvSystem>) -> Result
         });
         let statuses: Vec<(LogIndex, bool)> = statuses.collect();
         let end: Option<LogIndex> = statuses.iter().map(|(last, _)| *last).max();
+        // An only replica gives a block up when something needs it.
+        if let [(_, is_corrupt)] = statuses[..] {
+            return is_corrupt;
+        }
         statuses.iter().any(|(last, _)| Some(*last) < end)
             && statuses.iter().all(|(last, is_corrupt)| *is_corrupt || Some(*last) < end)
             && replicas(world).any(|(_, it)| it.node().catching_up().any(|it| it == shard))
