@@ -145,12 +145,12 @@ fn records_and_edits_of_a_later_version_are_refused() {
 
 #[test]
 fn metadata_of_a_later_version_are_refused() {
-    let change = |manifest: &mut [u8]| manifest[metadata_at(manifest)] = 7;
+    let change = |manifest: &mut [u8]| manifest[metadata_at(manifest)] = 8;
     check_file(
         MANIFEST,
         change,
         sign_record,
-        "metadata of version 7; this binary supports version 6",
+        "metadata of version 8; this binary supports version 7",
     );
 }
 
