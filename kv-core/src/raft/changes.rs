@@ -197,6 +197,16 @@ impl Group {
         self.configurations.current_index() <= self.hard_state.commit
     }
 
+    /// The members of the current configuration, and of the one before it while the current one may be undone.
+    pub fn possible_members(&self) -> BTreeSet<NodeId> {
+        let previous = (!self.is_configuration_committed()).then(|| self.configurations.previous());
+        previous
+            .into_iter()
+            .chain([self.configuration()])
+            .flat_map(Configuration::members)
+            .collect()
+    }
+
     /// Returns whether the leader may change the configuration now.
     fn check_change(&mut self, now: Instant) -> Result<(), ProposeChangeError> {
         self.end_late_transfer(now);

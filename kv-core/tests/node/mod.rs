@@ -31,6 +31,7 @@ mod settling;
 mod space;
 mod store;
 mod support;
+mod thawing;
 mod transactions;
 mod two_phase_commit;
 mod upgrade;

@@ -147,6 +147,8 @@ impl Store {
             }
             // This store has no size, so no replica gives up its rows.
             StorageRequest::Measure { .. } => return None,
+            // A test that reports corruption for it lets that last.
+            StorageRequest::Yield { .. } | StorageRequest::OpenSnapshot { .. } => return None,
             request => panic!("no node asks for this: {request:?}"),
         })
     }

@@ -12,7 +12,7 @@ use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 use core::time::Duration;
 
-use kv_types::cluster::ShardEntry;
+use kv_types::cluster::{MemberState, ShardEntry};
 use kv_types::id::{Epoch, NodeId, ShardId, Term};
 use kv_types::machine::{Command, MetaCommand};
 use kv_types::time::Instant;
@@ -43,6 +43,7 @@ pub(crate) struct Moves {
 impl Moves {
     /// Once per heartbeat: takes the shards that this node leads one step towards their targets.
     pub(crate) fn advance(&mut self, core: &mut Core) {
+        drop_dead_members(core);
         let Some(map) = &core.map else { return };
         let leads = |entry: &&ShardEntry| {
             core.replicas.get(&entry.shard).is_some_and(|replica| {
@@ -130,6 +131,38 @@ impl Moves {
         let command = MetaCommand::Placed { shard, configuration };
         propose_meta(core, command);
     }
+}
+
+/// As leader of shards with corrupt rows: removes the dead members that are leaving, before their successors join.
+///
+/// A successor needs a snapshot, and so the repair. That waits for all members, because one that came back would apply
+/// entries without the losses of the others.
+fn drop_dead_members(core: &mut Core) {
+    let corrupt = core.corruption.ranges.iter().map(|range| range.rows.shard);
+    let shards: BTreeSet<ShardId> =
+        corrupt.chain(core.corruption.stalled.iter().copied()).collect();
+    for shard in shards {
+        let Some(replica) = core.replicas.get(&shard).filter(|it| it.is_leader()) else { continue };
+        let configuration: &Configuration = replica.group.configuration();
+        let dead: BTreeSet<NodeId> =
+            configuration.members().filter(|it| is_dead_and_leaving(core, *it)).collect();
+        if dead.is_empty() || configuration.is_joint() {
+            continue;
+        }
+        let (voters, learners) = (&configuration.voters - &dead, &configuration.learners - &dead);
+        let Some(replica) = core.replicas.get_mut(&shard) else { continue };
+        if replica.group.propose_change(core.now, voters, learners).is_ok() {
+            core.touched.insert(shard);
+        }
+    }
+}
+
+fn is_dead_and_leaving(core: &Core, node: NodeId) -> bool {
+    let member = core.map.as_ref().and_then(|map| map.member(node));
+    let seen = core.gossip.as_ref().and_then(|it| it.gossip.state(node));
+    node != core.config.id
+        && member.is_some_and(|it| it.state == MemberState::Leaving)
+        && seen.is_none_or(|state| !state.is_live())
 }
 
 /// As meta leader: proposes a command that no client waits for.

@@ -21,7 +21,6 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use core::time::Duration;
 
-use kv_types::cluster::MemberState;
 use kv_types::id::{NodeId, ShardId};
 use kv_types::level::FormatLevel;
 use kv_types::storage::{Entry, StorageDamage, StorageRequest};
@@ -181,17 +180,10 @@ fn is_only_copy(core: &Core, shard: ShardId) -> bool {
         && (shard == ShardId::LOCAL || core.replicas.get(&shard).is_some_and(is_alone))
 }
 
-/// The other members of a shard, except for dead ones that are being removed. That removal would wait for the repair.
+/// The other nodes that are members of a shard, or may turn out to be.
 pub(super) fn other_replicas(core: &Core, shard: ShardId) -> Vec<NodeId> {
-    let members =
-        core.replicas.get(&shard).into_iter().flat_map(|it| it.group.configuration().members());
-    let is_given_up = |node: NodeId| {
-        let member = core.map.as_ref().and_then(|map| map.member(node));
-        let seen = core.gossip.as_ref().and_then(|it| it.gossip.state(node));
-        member.is_some_and(|it| it.state == MemberState::Leaving)
-            && seen.is_none_or(|state| !state.is_live())
-    };
-    members.filter(|member| *member != core.config.id && !is_given_up(*member)).collect()
+    let members = core.replicas.get(&shard).into_iter().flat_map(|it| it.group.possible_members());
+    members.filter(|member| *member != core.config.id).collect()
 }
 
 /// Stops or resumes the applies of a shard, as the store has reported.
