@@ -188,6 +188,7 @@ fn cluster(
             members::set_replicas(session, count, no_wait, out)
         }
         ClusterCommand::Compact { node } => crate::retention::compact(session, node, out),
+        ClusterCommand::AcceptLoss { yes } => crate::losses::accept(session, yes, out),
         ClusterCommand::SetZone { id, zone, no_wait } => {
             crate::zones::set(session, id, &zone, no_wait, out)
         }

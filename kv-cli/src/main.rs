@@ -25,6 +25,7 @@ mod keys;
 mod keyspaces;
 mod leases;
 mod locks;
+mod losses;
 mod manual;
 mod many;
 mod members;

@@ -114,6 +114,15 @@ pub(crate) enum ClusterCommand {
         #[arg(long, value_name = "ID", value_parser = node)]
         node: Option<NodeId>,
     },
+    /// Give up the keys that were lost to disk corruption, so that they read as absent.
+    ///
+    /// Until then, reads of such keys fail, and so do scans and backups that cross their ranges. This cannot be undone.
+    #[command(after_help = "Example: kv cluster accept-loss")]
+    AcceptLoss {
+        /// Do not ask for confirmation.
+        #[arg(long)]
+        yes: bool,
+    },
     /// Put a node into a zone, such as an availability zone or a rack.
     ///
     /// Once every node has a zone, the replicas of each shard are spread over the zones.

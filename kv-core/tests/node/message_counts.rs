@@ -63,6 +63,7 @@ fn letter_of(payload: &[u8]) -> Option<char> {
         | Command::RaiseBound(_)
         | Command::RaiseTime(_)
         | Command::ExpireLeases { .. }
+        | Command::AcceptLosses(_)
         | Command::RaiseWatermark { .. }
         | Command::Meta(_)
         | Command::Configuration(_)

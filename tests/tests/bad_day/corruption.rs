@@ -226,6 +226,33 @@ fn a_key_that_is_corrupt_on_every_replica_costs_only_its_block() {
 }
 
 #[test]
+fn accepted_losses_read_as_absent_and_no_longer_fail_an_export() {
+    let mut cluster = stalled_on_one_key(3);
+    (1..=3).for_each(|node| doctor_says(&cluster, &format!("n{node} has lost keys")));
+    doctor_says(&cluster, "'kv cluster accept-loss'");
+    let lost = has_lost_only_one_block(&cluster);
+    cluster.kv("cluster accept-loss").exits(2).says("--yes");
+    // The index would go on listing such keys.
+    cluster.kv("index create by_name --prefix k --path $.name:text --timeout 60").succeeds();
+    cluster
+        .kv("cluster accept-loss --yes")
+        .exits(1)
+        .says("index 'by_name' depends on the lost keys");
+    assert_eq!(has_lost_only_one_block(&cluster), lost);
+
+    cluster.kv("index drop by_name").succeeds();
+    cluster.kv("cluster accept-loss --yes").succeeds().says("now read as absent");
+    (0..3).for_each(|at| cluster.kill(at));
+    (0..3).for_each(|at| cluster.restart(at));
+    let exported = cluster.kv("export --timeout 60").succeeds().stdout;
+    assert_eq!(exported.lines().count(), 4_000 - lost.len());
+    cluster.check_values(&[("k2000", None)]);
+    assert!(cluster.client().cas("k2000", kv_client::Expect::Absent, "new").unwrap().applied);
+    let has_no_losses = || cluster.kv("cluster accept-loss").output().status.success();
+    wait::until("each node has replayed the acceptance", || has_no_losses().then_some(()));
+}
+
+#[test]
 #[ignore = "slow"]
 fn replicas_that_stall_at_different_entries_lose_no_key() {
     let mut cluster = Cluster::builder(3).options(&["--shards=1"]).start();

@@ -150,6 +150,7 @@ pub(super) fn all(name: &'static str) -> Vec<(&'static str, Request)> {
         ("administration", Request::Admin(AdminRequest::Upgrade)),
         ("administration", Request::Admin(AdminRequest::StepTime)),
         ("administration", Request::Admin(AdminRequest::Compact)),
+        ("administration", Request::Admin(AdminRequest::AcceptLoss { shard })),
         ("administration", Request::Admin(AdminRequest::AdvanceTime { past: at, force: true })),
         (
             "administration",

@@ -383,7 +383,9 @@ impl Call {
             Self::Admin(request) => match request {
                 AdminRequest::Plan { .. } => (Target::Member, Kind::Ask),
                 AdminRequest::Join { .. } | AdminRequest::Compact => (Target::Member, Kind::Change),
-                AdminRequest::TransferLeader { shard, .. } => (Target::Shard(*shard), Kind::Change),
+                AdminRequest::TransferLeader { shard, .. } | AdminRequest::AcceptLoss { shard } => {
+                    (Target::Shard(*shard), Kind::Change)
+                }
                 AdminRequest::AddNode { .. }
                 | AdminRequest::RemoveNode { .. }
                 | AdminRequest::ReplaceNode { .. }

@@ -112,6 +112,10 @@ mutants! {
     LossSpreadsToCopies: "loss-spreads-to-copies",
     /// The copy of a stalled replica counts as current, even for the keys that its unapplied entries write.
     BacklogIgnored: "backlog-ignored",
+    /// The same for the elements of those keys.
+    BacklogIgnoresElements: "backlog-ignores-elements",
+    /// The same for the elements of hashes whose fields have expired since.
+    BacklogIgnoresSweeps: "backlog-ignores-sweeps",
     /// A repair hides only the first older version that it finds, although another run has a newer one.
     RepairHidesOneRun: "repair-hides-one-run",
     /// A repair puts a version below the tombstone that stands for it, so that reads and snapshots disagree.

@@ -21,7 +21,7 @@ use kv_types::wire::{
 };
 
 use super::upgrade::Upgrade;
-use super::{handover, zones};
+use super::{handover, losses, zones};
 use crate::node::Output;
 use crate::node::shared::Core;
 use crate::node::shared::checks::check_size;
@@ -72,6 +72,7 @@ pub(crate) fn on_request(
             core.outbox.push(Output::Store(StorageRequest::Compact));
             return Some(ClientReply::Admin(AdminReply::Done));
         }
+        AdminRequest::AcceptLoss { shard } => return losses::accept(core, reply_to, shard),
         AdminRequest::Join { .. } => return Some(refuse_to_join(core)),
         AdminRequest::Zones(change) => zones::check(core, &change)
             .and_then(|()| propose_members(core, reply_to, MetaCommand::Zones(change))),

@@ -15,6 +15,7 @@ pub(super) mod formation;
 pub(super) mod forward;
 pub(super) mod gossip;
 pub(super) mod handover;
+mod losses;
 pub(super) mod map;
 pub(super) mod moves;
 pub(super) mod runs;

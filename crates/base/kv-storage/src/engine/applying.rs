@@ -193,7 +193,8 @@ fn apply_some(
                 .into());
         };
         // The machine itself knows what to do about lost rows.
-        let view = ShardView { rows: target.rows(), local_id, page_rows_max: page_rows, lost: &[] };
+        let view =
+            ShardView { rows: target.rows(), local_id, page_rows_max: page_rows, losses_of: None };
         let (batch, mut outcome) = machine.apply_command(&view, entry.id, command)?;
         for write in &batch.writes {
             let key = StoredKey::encode(local_id, &write.key, write.version);

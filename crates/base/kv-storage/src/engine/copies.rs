@@ -101,7 +101,7 @@ impl Page {
 
 fn is_lost(machine: &Machine, hole: &RowRange) -> bool {
     let whole: Option<RowRange> = hole.intersection(hole);
-    machine.lost().iter().any(|lost| lost.rows.intersection(hole) == whole)
+    machine.unaccepted_losses().iter().any(|lost| lost.rows.intersection(hole) == whole)
 }
 
 impl Engine {
@@ -112,12 +112,13 @@ impl Engine {
         range: &RowRange,
         unapplied: &[Entry],
     ) -> Option<RangeCopy> {
-        self.tree.as_ref().filter(|_| self.damage.is_none())?;
+        let tree: &Tree = self.tree.as_ref().filter(|_| self.damage.is_none())?;
         let has_rows: bool = self.has_rows(range.shard);
         let applied: LogId = if has_rows { self.applied(range.shard) } else { LogId::default() };
-        let stalled =
-            self.machine(range.shard).filter(|_| self.repairs.stalled.contains(&range.shard));
-        let backlog: Option<Backlog> = stalled.map(|machine| backlog_of(machine, unapplied, range));
+        let shard: Option<&Shard> = self.state.shards.get(&range.shard);
+        let stalled: Option<&Shard> = shard.filter(|_| self.repairs.stalled.contains(&range.shard));
+        let backlog: Option<Backlog> =
+            stalled.map(|shard| backlog_of((shard, tree), unapplied, range, self.mutants));
         let lost = self.machine(range.shard).into_iter().flat_map(Machine::lost);
         let lost: Vec<RowRange> = lost.filter_map(|it| it.rows.intersection(range)).collect();
         let copy = |rows: RowsBuilder, is_last: bool, holes: Vec<RowRange>| {
@@ -227,10 +228,11 @@ impl Engine {
                 may_lose &= self.repairs.stalled.contains(&range.shard);
                 continue;
             }
-            let page: Page = Page::of(copy, shard)?;
+            let mut page: Page = Page::of(copy, shard)?;
             if copy.applied.index >= needed {
                 pages.push(page);
             } else if let Some(backlog) = &copy.backlog {
+                page.keep_values();
                 let has_nothing: bool = page.rows.is_empty();
                 let page = page.valid_at(needed, (backlog, range), (shard, tree), self.mutants);
                 // Rows that may be current are not given up without the operator.

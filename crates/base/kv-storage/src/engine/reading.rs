@@ -5,9 +5,11 @@
 //! snapshot left out, either. Such reads are refused, and never answered with leftover versions.
 
 use bytes::Bytes;
-use kv_types::id::{LogIndex, ShardId, Timestamp};
+use kv_types::id::{KeyspaceId, LogIndex, ShardId, Timestamp};
 use kv_types::index::Select;
-use kv_types::machine::{self, LocalShardId, Query, ReadView, StoredKey, StoredPage, decode_value};
+use kv_types::machine::{
+    self, LocalShardId, Machine, Query, ReadView, StoredKey, StoredPage, decode_value,
+};
 use kv_types::op::{Found, Key, KeyRange, PageLimit, Value};
 use kv_types::read::{Answer, Lookup, Lookups, Newest};
 use kv_types::storage::{Read, ReadError, StorageDamage, StorageReply};
@@ -32,8 +34,8 @@ pub(super) struct ShardView<'a> {
     pub(super) rows: &'a lsm::ReadView,
     pub(super) local_id: LocalShardId,
     pub(super) page_rows_max: u32,
-    /// The ranges in which a read fails rather than report that a row is absent.
-    pub(super) lost: &'a [CorruptRange],
+    /// If set, a read fails in the lost ranges of this machine, rather than report that a row is absent.
+    pub(super) losses_of: Option<&'a Machine>,
 }
 
 impl ReadView for ShardView<'_> {
@@ -46,7 +48,8 @@ impl ReadView for ShardView<'_> {
         let found = self.rows.get(&StoredKey::prefix(self.local_id, key), at)?;
         let newest: Option<Newest> = found.map(decode).transpose()?;
         if newest.as_ref().is_none_or(|(_, datum)| datum.is_none())
-            && let Some(range) = self.lost.iter().find(|range| range.rows.contains(key))
+            && let Some(range) =
+                self.lost(key.keyspace).iter().find(|range| range.rows.contains(key))
         {
             return Err(TreeError::Lost(range.clone().into()));
         }
@@ -99,7 +102,7 @@ impl ReadView for ShardView<'_> {
 impl<'a> ShardView<'a> {
     /// A view of the rows that are there, whether or not others are lost.
     pub(super) fn new(tree: &'a Tree, local_id: LocalShardId) -> Self {
-        Self { rows: tree.current(), local_id, page_rows_max: u32::MAX, lost: &[] }
+        Self { rows: tree.current(), local_id, page_rows_max: u32::MAX, losses_of: None }
     }
 
     /// A range as keys of the tree.
@@ -127,10 +130,21 @@ impl<'a> ShardView<'a> {
         decode_page(page)
     }
 
+    /// The ranges in which the absence of a keyspace's row is an error.
+    fn lost(&self, keyspace: KeyspaceId) -> &'a [CorruptRange] {
+        match self.losses_of {
+            Some(machine) if keyspace.is_of_clients() => machine.unaccepted_losses(),
+            Some(machine) => machine.lost(),
+            None => &[],
+        }
+    }
+
     /// Fails if a page that has covered these keys of the tree may lack rows.
     fn check_not_lost(&self, from: &[u8], to: &[u8]) -> Result<(), TreeError> {
         let (from, to): (&[u8], &[u8]) = (&from[size_of::<u32>()..], &to[size_of::<u32>()..]);
-        let range: Option<&CorruptRange> = self.lost.iter().find(|it| it.rows.overlaps(from, to));
+        let keyspace = KeyspaceId(from.first_chunk().copied().map_or(u32::MAX, u32::from_be_bytes));
+        let range: Option<&CorruptRange> =
+            self.lost(keyspace).iter().find(|it| it.rows.overlaps(from, to));
         range.map_or(Ok(()), |range| Err(TreeError::Lost(range.clone().into())))
     }
 
@@ -345,7 +359,7 @@ impl Engine {
     fn client_view<'a>(&self, tree: &'a Tree, shard: &'a Shard) -> ShardView<'a> {
         let view = ShardView::new(tree, shard.local_id);
         planted!(self.mutants, LostKeyReadsAsAbsent, return view);
-        ShardView { lost: shard.machine.lost(), ..view }
+        ShardView { losses_of: Some(&shard.machine), ..view }
     }
 
     /// A shard's keys with their newest strings, in order, whether they have expired or not.

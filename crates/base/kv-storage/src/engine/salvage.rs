@@ -54,7 +54,7 @@ impl Engine {
                 tree.write(&[(stored, encode_value(None))]);
                 keys.push((*shard, key));
             }
-            all.extend(state.machine.accept_losses());
+            all.extend(state.machine.forget_losses());
         }
         Ok(all)
     }

@@ -1,6 +1,7 @@
 //! What would go wrong: a read that misses a write, sees a deleted key or another shard's, or
 //! replicas that differ after the same log.
 
+mod backlog;
 mod chunks;
 mod exchange;
 mod overlap;

@@ -21,6 +21,7 @@ use crate::op::{Key, WriteOp};
 use crate::oracle::Raise;
 use crate::txn::{Decision, Part, TxnId, TxnOutcome, TxnWrite};
 use crate::values::Moment;
+use crate::wire::repair::RowRange;
 use crate::zones::ZoneChange;
 
 /// A command in a log entry, for the state machine to carry out.
@@ -130,10 +131,12 @@ pub enum Command {
         /// The leader's monotonic time since its last entry that advanced the clock.
         elapsed_ms: u32,
     },
+    /// Lets the missing keys in these [lost ranges](super::Machine::lost) read as absent.
+    AcceptLosses(Vec<RowRange>),
 }
 
 /// Number of the last variant of [`Command`] in its encoding.
-const LAST_KIND: u8 = 18;
+const LAST_KIND: u8 = 19;
 
 /// The first bytes of an encoded [`Command::Configuration`]: the version, then the variant.
 const CONFIGURATION_PREFIX: [u8; 2] = [0, 3];
@@ -239,6 +242,7 @@ impl Command {
             | Self::Level(_)
             | Self::Sweep { .. }
             | Self::Catalog(_)
+            | Self::AcceptLosses(_)
             | Self::Schema(_) => Some(Vec::new()),
             Self::Meta(_)
             | Self::RaiseBound(_)
@@ -272,6 +276,7 @@ impl Command {
     pub fn level(&self) -> FormatLevel {
         match self {
             Self::Level(level) => *level,
+            Self::AcceptLosses(_) => FormatLevel::LOST_RANGES,
             Self::Update { op: WriteOp::Etcd { write, .. }, .. } => write.op.level(),
             Self::ChangeKeyspace { change: KeyspaceChange::Replace(..), .. } => {
                 FormatLevel::KEYSPACE_REPLACEMENT
@@ -330,14 +335,13 @@ mod tests {
 
     #[test]
     fn commands_of_later_versions_are_told_from_those_that_are_known() {
-        let (keyspace, commit_ts) = (KeyspaceId(1), Timestamp(1));
-        let last = Command::ExpireLeases { keyspace, commit_ts, elapsed_ms: 1 }.encode();
+        let last = Command::AcceptLosses(Vec::new()).encode();
         assert_eq!(last[..2], [0, LAST_KIND]);
         assert_eq!(Command::unknown_format(&last), None);
         assert_eq!(Command::unknown_format(&Command::Noop.encode()), None);
         let found = |payload: &[u8]| Command::unknown_format(payload).expect("is unknown").found;
         assert_eq!(found(&[1, 0]), "a command of version 2");
-        assert_eq!(found(&[0, LAST_KIND + 1]), "a command of kind 19");
+        assert_eq!(found(&[0, LAST_KIND + 1]), "a command of kind 20");
         let later = Command::Level(FormatLevel(FormatLevel::NEWEST.0 + 1)).encode();
         assert!(found(&later).contains("is unknown"), "{}", found(&later));
         // An unknown command of the meta group.

@@ -2,13 +2,15 @@
 //!
 //! The store has dropped the corrupt blocks, and has deleted the older versions that they may have hidden. So a row
 //! that exists in such a range is right, and one that is absent may be lost. Reading an absent row fails, and so does a
-//! write that depends on the old value. Only a put brings the key back.
+//! write that depends on the old value. Only a put brings the key back, until an operator *accepts* the loss. From then
+//! on a missing key of a client is absent. A missing internal row still fails, because other rows refer to it.
 //!
 //! The ranges are part of the machine, so they reach new replicas with its snapshot. They are the one part that does
 //! not come from the log, so a replica that adds any must be the only one, or be [frozen](Machine::is_frozen).
 
 use alloc::sync::Arc;
 use alloc::vec::Vec;
+use core::mem;
 
 use serde::{Deserialize, Serialize};
 
@@ -27,6 +29,8 @@ use crate::wire::repair::{CorruptRange, RowRange};
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Lost {
     pub(super) ranges: Vec<CorruptRange>,
+    /// The first so many ranges are accepted.
+    pub(super) accepted_count: usize,
     /// The number of losses so far.
     pub(super) count: u64,
     /// The progress of eventual keyspaces since the last one.
@@ -42,6 +46,16 @@ impl Lost {
         self.ranges.iter().any(|range| range.rows.contains(row))
     }
 
+    fn unaccepted(&self) -> &[CorruptRange] {
+        &self.ranges[self.accepted_count..]
+    }
+
+    /// Accepts the ranges that an operator has seen. The shard may have lost more since.
+    pub(super) fn accept(&mut self, seen: &[RowRange]) {
+        let accepted = self.unaccepted().iter().take_while(|range| seen.contains(&range.rows));
+        self.accepted_count += accepted.count();
+    }
+
     /// Adds a row that the existing losses have made unusable.
     pub(super) fn add_row(&mut self, row: &Key) {
         if let Some(CorruptRange { rows, damage }) = self.ranges.last().cloned() {
@@ -51,15 +65,19 @@ impl Lost {
 
     /// Forgets the ranges that lie within one keyspace that was purged.
     pub(super) fn forget_purged(&mut self, catalog: &Catalog) {
-        let is_purged = |id: KeyspaceId| {
-            id != KeyspaceId::DEFAULT && catalog.knows(id) && catalog.get(id).is_none()
-        };
-        let is_kept = |range: &CorruptRange| !range.rows.keyspace().is_some_and(is_purged);
+        let is_kept =
+            |range: &CorruptRange| !range.rows.keyspace().is_some_and(|id| is_purged(catalog, id));
+        self.accepted_count =
+            self.ranges[..self.accepted_count].iter().filter(|range| is_kept(range)).count();
         self.ranges.retain(is_kept);
         if !self.eventual.lost.iter().all(is_kept) {
             Arc::make_mut(&mut self.eventual).lost.retain(is_kept);
         }
     }
+}
+
+fn is_purged(catalog: &Catalog, id: KeyspaceId) -> bool {
+    id != KeyspaceId::DEFAULT && catalog.knows(id) && catalog.get(id).is_none()
 }
 
 /// The error of a write that needs the value of a lost key. It names no bounds, which are keys of other users.
@@ -73,6 +91,16 @@ impl Machine {
     /// The ranges in which an absent row may be a lost one.
     pub fn lost(&self) -> &[CorruptRange] {
         &self.ledger.lost.ranges
+    }
+
+    /// Those of them that no operator has accepted.
+    pub fn unaccepted_losses(&self) -> &[CorruptRange] {
+        self.ledger.lost.unaccepted()
+    }
+
+    /// Returns whether a keyspace of clients is gone for good.
+    pub fn is_purged(&self, keyspace: KeyspaceId) -> bool {
+        is_purged(&self.ledger.catalog, keyspace)
     }
 
     /// Returns whether entries can be applied without the rows of a range. Those of the etcd API cannot, because each
@@ -113,7 +141,7 @@ impl Machine {
             Arc::make_mut(&mut lost.eventual).unfilled.extend(local.cells_in(&range));
         }
         // A crash may have come before the corrupt table was rewritten.
-        if !lost.ranges.contains(&range) {
+        if !lost.unaccepted().contains(&range) {
             lost.ranges.push(range);
         }
     }
@@ -154,10 +182,11 @@ impl Machine {
         })
     }
 
-    /// Lets lost keys read as absent from now on, and returns their ranges.
-    pub fn accept_losses(&mut self) -> Vec<CorruptRange> {
-        self.ledger.lost.eventual = Arc::default();
-        core::mem::take(&mut self.ledger.lost.ranges)
+    /// Lets all lost rows read as absent from now on, and returns the ranges that were not accepted.
+    pub fn forget_losses(&mut self) -> Vec<CorruptRange> {
+        let Lost { ranges, accepted_count, eventual, .. } = &mut self.ledger.lost;
+        *eventual = Arc::default();
+        mem::take(ranges).split_off(mem::take(accepted_count))
     }
 }
 
@@ -166,10 +195,10 @@ impl<V: ReadView> Writer<'_, V> {
     /// value does not depend on the old one.
     pub(super) fn needs_lost_value(&self, key: &Key, is_put: bool) -> Result<bool, V::Error> {
         planted!(LostKeyCountsAsAbsent, return Ok(false));
+        let may_be_lost: bool =
+            self.ledger.lost.unaccepted().iter().any(|it| it.rows.contains(key));
         // An index needs the old value to find its entries.
-        if !self.ledger.lost.covers(key)
-            || (is_put && self.ledger.derived.over(key).next().is_none())
-        {
+        if !may_be_lost || (is_put && self.ledger.derived.over(key).next().is_none()) {
             return Ok(false);
         }
         Ok(self.view.newest(key, Timestamp::MAX)?.is_none_or(|(_, datum)| datum.is_none()))

@@ -432,6 +432,10 @@ impl Machine {
                 self.follow_schema(schema);
                 (WriteBatch::default(), Outcome::None)
             }
+            Command::AcceptLosses(seen) => {
+                self.ledger.lost.accept(&seen);
+                (WriteBatch::default(), Outcome::None)
+            }
             Command::RaiseBound(raise) => {
                 let before = self.bound;
                 self.bound = raise.apply(before);

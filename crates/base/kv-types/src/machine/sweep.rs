@@ -9,12 +9,14 @@
 //! tombstones or pages, which differ between replicas.
 
 use alloc::collections::BTreeSet;
+use alloc::vec::Vec;
 use core::mem;
 
+use super::Machine;
 use super::derived::Derived;
 use super::transactions::Transactions;
 use super::view::{ReadView, own_row};
-use super::writer::{Garbage, ROW_BYTES, Writer, numbered, of_due_key};
+use super::writer::{Garbage, PAGE, ROW_BYTES, Writer, numbered, of_due_key};
 use crate::codec;
 use crate::id::{KeyspaceId, Timestamp};
 use crate::op::{Key, KeyRange};
@@ -32,6 +34,32 @@ const BYTES_PER_ROW: u64 = 4_096;
 /// The time for which a sweep looks ahead for the next expiry. The search passes a tombstone for each
 /// expiry that was replaced, so it has to end.
 const HORIZON_MS: u64 = 10_000;
+
+impl Machine {
+    /// The keys from which sweeps up to a timestamp may remove something that has expired, each with the millisecond
+    /// from which on they may, in that order. The list ends after about `count_max` keys.
+    ///
+    /// # Errors
+    /// Those of the view.
+    pub fn due_by<V: ReadView>(
+        &self,
+        view: &V,
+        at: Timestamp,
+        count_max: usize,
+    ) -> Result<Vec<(u64, Key)>, V::Error> {
+        let end: Key = numbered(KeyspaceId::DUE, at.millis() + 1);
+        let start = Key { keyspace: KeyspaceId::DUE, bytes: self.ledger.due_from.clone() };
+        let mut next: Option<Key> = Some(start).filter(|it| self.ledger.due_count > 0 && *it < end);
+        let mut due: Vec<(u64, Key)> = Vec::new();
+        while let Some(start) = next.filter(|_| due.len() < count_max) {
+            let page =
+                view.page(&KeyRange { start, end: Some(end.clone()) }, Timestamp::MAX, PAGE)?;
+            due.extend(page.rows.iter().filter_map(|(row, ..)| of_due_key(row)));
+            next = page.next;
+        }
+        Ok(due)
+    }
+}
 
 impl<V: ReadView> Writer<'_, V> {
     /// Does a step of the sweep.

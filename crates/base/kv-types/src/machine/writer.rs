@@ -34,7 +34,7 @@ pub(super) const ROW_BYTES: u64 = 24;
 pub(super) const DUE_STEP_MS: u64 = 1_000;
 
 /// The rows that are fetched at a time: those of the smallest step, and the one at which it stops.
-const PAGE: PageLimit = PageLimit { rows: 101, bytes: 256 * 1024 };
+pub(super) const PAGE: PageLimit = PageLimit { rows: 101, bytes: 256 * 1024 };
 
 /// The source of a write, which decides whether it may be refused.
 #[derive(Clone, Copy, PartialEq, Eq)]

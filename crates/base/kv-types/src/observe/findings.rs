@@ -233,8 +233,8 @@ impl Findings {
                 text += &format!(" (and {} more ranges)", report.lost.len() - 1);
             }
             let advice = "Replace the drive that had this file. All other keys are served, but scans and backups of \
-                          the range fail. Drop the keyspace and restore it, or stop the node and use \
-                          'kv-node salvage'.";
+                          the range fail. Restore the keyspace from a backup, or give the keys up with \
+                          'kv cluster accept-loss'.";
             self.add((Critical, Topic::Damage), &[*node], text, advice);
         }
         let is_whole: bool =

@@ -523,6 +523,12 @@ pub enum AdminRequest {
     /// Makes the node that is asked rewrite every SSTable with garbage. The response comes at once, and the node's
     /// report says when that is done. Requires protocol version 13.
     Compact,
+    /// Lets the keys that a shard has lost to corruption read as absent. Handled by the shard's leader. Requires
+    /// protocol version 13.
+    AcceptLoss {
+        /// The shard.
+        shard: ShardId,
+    },
 }
 
 impl AdminRequest {
@@ -538,9 +544,11 @@ impl AdminRequest {
             | Self::StepTime
             | Self::AdvanceTime { .. }
             | Self::SetReplicas { .. } => true,
-            Self::TransferLeader { .. } | Self::Plan { .. } | Self::Join { .. } | Self::Compact => {
-                false
-            }
+            Self::TransferLeader { .. }
+            | Self::Plan { .. }
+            | Self::Join { .. }
+            | Self::Compact
+            | Self::AcceptLoss { .. } => false,
         }
     }
 }

@@ -11,9 +11,11 @@ use serde::{Deserialize, Serialize};
 use super::snapshot::{SnapshotChunk, SnapshotId};
 use crate::base::damage::StorageDamage;
 use crate::id::{KeyspaceId, LogId, LogIndex, NodeId, ShardId};
+use crate::index::Index;
 use crate::keyspace::Catalog;
 use crate::machine::{LocalShardId, StoredKey};
 use crate::op::Key;
+use crate::values::Datum;
 
 /// The most bytes of a key that a message shows.
 const SHOWN_BYTES_MAX: usize = 64;
@@ -36,6 +38,19 @@ impl RowRange {
     pub fn of_row(shard: ShardId, row: &Key) -> Self {
         let stored: Bytes = stored(row);
         Self { shard, from: stored.clone(), last: Some(stored) }
+    }
+
+    /// All rows that the elements of a value may ever have; none if it has no rows but its key's.
+    pub fn of_elements(shard: ShardId, keyspace: KeyspaceId, value: &Datum) -> Option<Self> {
+        let first: Key = value.node_keys(keyspace).next()?;
+        let last: Key = value.node_key(keyspace, u64::MAX);
+        Some(Self { shard, from: stored(&first), last: Some(stored(&last)) })
+    }
+
+    /// All keys of a keyspace.
+    pub fn of_keyspace(shard: ShardId, id: KeyspaceId) -> Self {
+        let [from, last] = [id.0, id.0 + 1].map(|id| Bytes::copy_from_slice(&id.to_be_bytes()));
+        Self { shard, from, last: Some(last) }
     }
 
     /// All rows of a shard that are no keys of clients.
@@ -70,6 +85,26 @@ impl RowRange {
     /// Returns whether the range may have rows of a keyspace.
     pub(crate) fn overlaps_keyspace(&self, id: KeyspaceId) -> bool {
         self.overlaps(&id.0.to_be_bytes(), &(id.0 + 1).to_be_bytes())
+    }
+
+    /// Returns whether the range may have entries of an index, or keys that the index covers.
+    pub fn affects(&self, index: &Index) -> bool {
+        let prefix: Bytes = stored(&index.shape.prefix);
+        let prefix: &[u8] = &prefix[..prefix.len() - KEY_END_BYTES];
+        let has_keys: bool = (self.from[..] < *prefix || self.from.starts_with(prefix))
+            && self.last.as_ref().is_none_or(|last| *prefix <= last[..]);
+        has_keys || self.overlaps_keyspace(KeyspaceId::of_index(index.id))
+    }
+
+    /// Returns whether the range may have elements of a keyspace's collections.
+    pub fn overlaps_elements_of(&self, id: KeyspaceId) -> bool {
+        self.overlaps_keyspace(id.of_nodes())
+    }
+
+    /// Returns whether the range may have elements of any collection.
+    pub fn overlaps_elements(&self) -> bool {
+        let first: KeyspaceId = KeyspaceId::DEFAULT.of_nodes();
+        self.overlaps(&first.0.to_be_bytes(), &KeyspaceId::DUE.0.to_be_bytes())
     }
 
     /// The cells of one shard of an eventual keyspace.
@@ -189,7 +224,7 @@ pub struct Corruption {
     pub found: Vec<StorageDamage>,
     /// All rows that must come from other replicas.
     pub ranges: Vec<CorruptRange>,
-    /// The ranges that were given up, and that no other node can fill.
+    /// The ranges that were given up, that no other node can fill, and that no operator has accepted.
     pub lost: Vec<CorruptRange>,
     /// The shards that apply nothing, because their next entries need such rows, or they are evicted or frozen.
     pub stalled: Vec<ShardId>,
@@ -223,8 +258,19 @@ pub struct RangeCopy {
 pub struct Backlog {
     /// The last entry that this covers.
     pub until: LogIndex,
-    /// The keys in order, each with the first entry that may write it.
-    pub writes: Vec<(Key, LogIndex)>,
+    /// What may change, each with the first entry that may change it.
+    pub changes: Vec<(LogIndex, Change)>,
+}
+
+/// Rows that an entry may write.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Change {
+    /// The row of a key.
+    Key(Key),
+    /// The elements of a collection or a chunked string.
+    Elements(RowRange),
+    /// The elements of a key that the replica cannot read, if it has any.
+    ElementsOf(Key),
 }
 
 impl RangeCopy {

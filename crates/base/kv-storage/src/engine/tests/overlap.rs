@@ -10,7 +10,7 @@ use super::*;
 use crate::mutants::{Mutant, finds};
 
 /// Replicas that have applied the same entries, but flushed and compacted at different times.
-fn replicas(rng: &mut Rng, logs: &mut Logs, mutants: Mutants) -> [Replica; 3] {
+pub(super) fn replicas(rng: &mut Rng, logs: &mut Logs, mutants: Mutants) -> [Replica; 3] {
     let mut replicas = [mutants; 3].map(Replica::new);
     raise_level(logs);
     for _ in 0..3 + rng.below(8) {
@@ -63,7 +63,7 @@ fn exchange(replicas: &mut [Replica; 3]) {
 }
 
 /// Lets a replica give up its corrupt blocks as if no copy were of use to it.
-fn give_up_alone(replica: &mut Replica) {
+pub(super) fn give_up_alone(replica: &mut Replica) {
     let mut empty = Replica::new(Mutants::NONE);
     for _ in 0..30 {
         replica.engine.look_at_space();
@@ -177,70 +177,6 @@ fn restart_check(mutants: Mutants) {
 #[test]
 fn an_old_table_is_repaired_from_an_older_replica_after_a_restart() {
     finds(Mutant::TableAgesForgotten, restart_check);
-}
-
-/// One replica is stalled by its own corruption, and has the only intact copy of a newer table of another.
-fn backlog_check(mutants: Mutants) {
-    let (mut rescued_count, mut lost_count) = (0, 0);
-    for seed in 0..kv_features::scaled(100, 3_000) {
-        let (mut rng, mut logs) = (Rng::fork(seed, "backlog"), Logs::new());
-        let [mut ahead, mut behind, mut intact] = replicas(&mut rng, &mut logs, mutants);
-        (0..3).for_each(|_| behind.rot(&mut rng));
-        behind.scrub();
-        append(&mut logs, &mut rng, 30);
-        [&mut ahead, &mut behind, &mut intact].into_iter().for_each(|it| it.follow(&logs, 0));
-        behind.work(u64::MAX);
-        ahead.engine.flush().unwrap();
-        ahead.engine.execute(&StorageRequest::Compact);
-        ahead.work(u64::MAX);
-        (0..3).for_each(|_| ahead.rot(&mut rng));
-        ahead.scrub();
-        let unapplied = |shard, of: &Replica| {
-            logs[&shard][of.engine.applied(shard).index.0 as usize..].to_vec()
-        };
-        for _ in 0..30 {
-            for replica in [&mut ahead, &mut behind] {
-                replica.engine.look_at_space();
-                replica.work(u64::MAX);
-            }
-            for range in ahead.corruption.ranges.clone().into_iter().map(|it| it.rows) {
-                let unapplied = unapplied(range.shard, &behind);
-                let request = StorageRequest::CopyRange { to: NodeId(1), range, unapplied };
-                if let Some(StorageReply::RangeCopied { copy, .. }) =
-                    behind.engine.execute(&request)
-                {
-                    let request =
-                        StorageRequest::RepairRange { copies: vec![*copy], is_from_all: true };
-                    ahead.engine.execute(&request);
-                }
-            }
-        }
-        assert_eq!(ahead.corruption.ranges, [], "seed {seed}");
-        for (shard, key) in
-            SHARDS.into_iter().flat_map(|it| (0..KEY_COUNT).map(move |key| (it, key)))
-        {
-            let writes = |entry: &Entry| {
-                Command::decode(&entry.payload)
-                    .unwrap()
-                    .written_keys()
-                    .unwrap()
-                    .contains(&numbered(key))
-            };
-            let has_copy = matches!(behind.get(shard, key, u64::MAX), Ok(Answer::Found(Some(_))))
-                && !unapplied(shard, &behind).iter().any(writes);
-            rescued_count += usize::from(has_copy && behind.corruption.stalled.contains(&shard));
-            match ahead.get(shard, key, u64::MAX) {
-                Err(ReadError::Lost(_)) if !has_copy => lost_count += 1,
-                found => assert_eq!(found, intact.get(shard, key, u64::MAX), "seed {seed}: {key}"),
-            }
-        }
-    }
-    assert!(lost_count > 0 && rescued_count > 0, "{lost_count} lost, {rescued_count} rescued");
-}
-
-#[test]
-fn a_stalled_replica_supplies_the_keys_that_have_not_changed_since() {
-    finds(Mutant::BacklogIgnored, backlog_check);
 }
 
 /// The newer version of a key is given up, and then the table of the older one is repaired from an intact replica.

@@ -88,6 +88,7 @@ fn of_cluster(request: &AdminRequest) -> Option<String> {
             format!("join the cluster at {}", seeds.join(", "))
         }
         AdminRequest::Compact => "compact the node's data".into(),
+        AdminRequest::AcceptLoss { shard } => format!("accept the loss of keys of {shard}"),
         AdminRequest::StepTime => "step cluster time to the clocks".into(),
         AdminRequest::AdvanceTime { past, force } => {
             format!("advance cluster time past version {past}{}", forced(force))
