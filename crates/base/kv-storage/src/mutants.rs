@@ -116,6 +116,8 @@ mutants! {
     BacklogIgnoresElements: "backlog-ignores-elements",
     /// The same for the elements of hashes whose fields have expired since.
     BacklogIgnoresSweeps: "backlog-ignores-sweeps",
+    /// A repair restores the version that the tombstone of an earlier repair has hidden.
+    RepairBehindTombstone: "repair-behind-tombstone",
     /// A repair hides only the first older version that it finds, although another run has a newer one.
     RepairHidesOneRun: "repair-hides-one-run",
     /// A repair puts a version below the tombstone that stands for it, so that reads and snapshots disagree.

@@ -250,12 +250,13 @@ impl Engine {
             return None;
         }
 
-        // A table may begin with the tombstone of a lost version. The copy begins behind that version then, and has
-        // only the older ones that the tombstone hid.
+        // A table may begin with a tombstone that an earlier repair has put just above a deleted or lost version. The
+        // copy then begins behind what has replaced that version, and has only what the tombstone hid.
         let first: &[u8] = &from[..from.len().saturating_sub(VERSION_BYTES).max(LOCAL_ID_BYTES)];
-        let row: &[u8] = &first[LOCAL_ID_BYTES..];
-        let is_first_lost = |it: &CorruptRange| it.rows.overlaps(row, &[row, &[0]].concat());
-        if !page.rows.contains_key(from) && shard.machine.lost().iter().any(is_first_lost) {
+        let mut is_hidden: bool =
+            repair.blocks.is_first_key_of_table(from) && !page.rows.contains_key(from);
+        planted!(self.mutants, RepairBehindTombstone, is_hidden = false);
+        if is_hidden {
             page.rows.retain(|key, _| key[..key.len() - VERSION_BYTES] != *first);
         }
         let gaps: Gaps = if page.holes.is_empty() { Gaps::Nowhere } else { Gaps::InPlaces };
@@ -268,7 +269,18 @@ impl Engine {
             (copy.gaps, page.holes) = (Gaps::Everywhere, vec![range.clone()]);
             rows = tree.lost_rows(&repair.blocks, &copy).ok()?;
         }
-        let rows = rows?.into_iter().map(|(key, value)| (key, Bytes::copy_from_slice(&value)));
+        let rows: Rows = rows?;
+        // The same may hold for a block that begins between two versions of a key, but only for reads of the past.
+        let split = page.rows.keys().next().map(|key| &key[..key.len() - VERSION_BYTES]);
+        let is_split =
+            |key: &&[u8]| from.strip_prefix(*key).is_some_and(|it| it.len() <= VERSION_BYTES);
+        if split.filter(is_split).is_some_and(|split| rows.keys().all(|it| !it.starts_with(split)))
+            && !repair.blocks.is_first_key_of_table(from)
+            && !planted!(self.mutants, RepairBehindTombstone)
+        {
+            page.readable_from = page.readable_from.max(shard.machine.newest());
+        }
+        let rows = rows.into_iter().map(|(key, value)| (key, Bytes::copy_from_slice(&value)));
 
         let repair: &mut Repair = &mut self.repairs.open[at];
         repair.rows.extend(rows);

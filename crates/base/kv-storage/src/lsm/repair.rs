@@ -57,6 +57,10 @@ impl CorruptBlocks {
         self.table.bytes_of(&self.blocks)
     }
 
+    pub(crate) fn is_first_key_of_table(&self, key: &[u8]) -> bool {
+        self.table.meta.smallest[..] == *key
+    }
+
     /// Returns true if the blocks may have held rows of a local id.
     pub(crate) fn may_hold(&self, local_id: u32) -> bool {
         self.bounds.start()[..] < (local_id + 1).to_be_bytes()[..]

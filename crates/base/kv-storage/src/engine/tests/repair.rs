@@ -25,11 +25,15 @@ pub(super) type Logs = BTreeMap<ShardId, Vec<Entry>>;
 
 impl Replica {
     pub(super) fn new(mutants: Mutants) -> Self {
+        Self::with_tables_of(1 << 10, mutants)
+    }
+
+    pub(super) fn with_tables_of(table_bytes: u64, mutants: Mutants) -> Self {
         // The store flushes only when the test says so.
         let options = TreeOptions {
             memtable_bytes: 1 << 20,
             block_bytes: 100,
-            table_bytes: 1 << 10,
+            table_bytes,
             cache_bytes: 0,
             level0_compact: 3,
             mutants,
@@ -392,4 +396,59 @@ fn without_a_copy_no_older_version_comes_back() {
 #[test]
 fn without_a_copy_a_lost_key_does_not_read_as_absent() {
     finds(Mutant::LostKeyReadsAsAbsent, loss_check);
+}
+
+/// A table that begins with a delete is repaired from a replica that has forgotten the key, and then from one that has
+/// both of its versions. If the key is put again, the delete begins the second block.
+fn second_repair_check(mutants: Mutants, is_put_again: bool) {
+    let (shard, mut logs) = (SHARDS[0], Logs::new());
+    let [mut victim, mut forgetful, mut slow] = [mutants; 3].map(Replica::new);
+    let log = logs.entry(shard).or_default();
+    for number in 0..500 {
+        log.push(write_entry(
+            number + 1,
+            WriteOp::Put { key: numbered(number), value: Value::string("old") },
+        ));
+    }
+    victim.follow(&logs, 0);
+    victim.engine.flush().unwrap();
+    victim.engine.execute(&StorageRequest::Compact);
+    victim.work(u64::MAX);
+    let old_tables = victim.tables();
+    let log = logs.entry(shard).or_default();
+    log.push(write_entry(501, WriteOp::Delete { key: numbered(1) }));
+    let (key, value) =
+        (numbered(if is_put_again { 1 } else { 2 }), Value::string("new".repeat(100)));
+    log.push(write_entry(502, WriteOp::Put { key: numbered(3), value: value.clone() }));
+    log.push(write_entry(503, WriteOp::Put { key, value }));
+    victim.follow(&logs, 0);
+    victim.engine.flush().unwrap();
+    let payload = Command::RaiseWatermark { watermark: Timestamp(502) }.encode().into();
+    logs.entry(shard).or_default().push(Entry { id: LogId::new(1, 504), payload });
+    [&mut victim, &mut forgetful, &mut slow].into_iter().for_each(|it| it.follow(&logs, 0));
+    forgetful.engine.flush().unwrap();
+    forgetful.engine.execute(&StorageRequest::Compact);
+    forgetful.work(u64::MAX);
+
+    for source in [&mut forgetful, &mut slow] {
+        let newer = victim.tables().into_iter().find(|it| !old_tables.contains(it)).unwrap();
+        victim.disk.rot(&newer, if is_put_again { 400 } else { 0 }, 0).unwrap();
+        victim.scrub();
+        for _ in 0..5 {
+            victim.fetch_all(source);
+            victim.engine.flush().unwrap();
+            victim.engine.look_at_space();
+            victim.work(u64::MAX);
+        }
+        assert!(!victim.corruption.is_unrepaired);
+        let found = victim.get(shard, 1, 502);
+        assert!(found == Ok(Answer::Found(None)) || (is_put_again && found.is_err()), "{found:?}");
+    }
+}
+
+#[test]
+fn a_second_repair_of_a_table_brings_back_no_deleted_key() {
+    for is_put_again in [false, true] {
+        finds(Mutant::RepairBehindTombstone, |mutants| second_repair_check(mutants, is_put_again));
+    }
 }
