@@ -154,7 +154,9 @@ pub(in crate::kv) fn repaired_if_possible(world: &World<'_, KvSystem>) -> Result
     let is_blocked = |shard: ShardId| {
         let statuses = replicas(world).filter_map(|(_, replica)| {
             let status = replica.node().status().shards.into_iter().find(|it| it.shard == shard)?;
-            Some((status.last.index, replica.engine().has_corrupt_blocks(shard)))
+            // Neither kind of replica can send a snapshot.
+            let engine = replica.engine();
+            Some((status.last.index, engine.has_corrupt_blocks(shard) || engine.is_frozen(shard)))
         });
         let statuses: Vec<(LogIndex, bool)> = statuses.collect();
         let end: Option<LogIndex> = statuses.iter().map(|(last, _)| *last).max();
