@@ -9,15 +9,30 @@ use kv_types::cluster::{ClusterMap, ShardEntry};
 use kv_types::wire::AdminRequest;
 use serde_json::json;
 
+use crate::args::{Args, ClusterCommand, Command};
 use crate::exit::ExitCode;
 use crate::failure::Failure;
 use crate::many::confirm_to;
 use crate::nodes::NODE_DEADLINE;
 use crate::session::Session;
 
-const POLL_PAUSE: Duration = Duration::from_millis(200);
-/// The time in which all replicas apply the acceptance.
-const PATIENCE: Duration = Duration::from_secs(10);
+const POLL_PAUSE: Duration = Duration::from_millis(500);
+/// The time in which corrupt blocks are given up, and small shards find their incomplete collections.
+const PATIENCE: Duration = Duration::from_secs(20);
+
+/// Rejects `--keyspace`, which would look as if it limited what is given up.
+pub(crate) fn check_scope(args: &Args) -> Result<(), Failure> {
+    let is_this = matches!(
+        args.command,
+        Some(Command::Cluster { command: ClusterCommand::AcceptLoss { .. } })
+    );
+    if is_this && args.unused_keyspace().is_some() {
+        return Err(Failure::Usage(
+            "losses can only be accepted for all keyspaces together; omit --keyspace".into(),
+        ));
+    }
+    Ok(())
+}
 
 pub(crate) fn accept(
     session: &Session,
@@ -32,27 +47,34 @@ pub(crate) fn accept(
     }
     lost.iter().for_each(|range| session.remark(range));
     if !yes {
-        confirm_to("Abandon", "loss", "the missing keys of these ranges for good")?;
+        confirm_to(
+            "Abandon",
+            "loss",
+            "the missing keys and incomplete collections of these ranges for good",
+        )?;
     }
     // One shard's failure is no reason to leave the others as they are.
     let ask = |entry: &ShardEntry| {
         let error = session.client.admin(AdminRequest::AcceptLoss { shard: entry.shard }).err()?;
         Some(format!("{}: {error}", entry.shard))
     };
-    let errors: Vec<String> = map.shards.iter().filter_map(ask).collect();
     let until: Instant = Instant::now() + PATIENCE;
-    let mut remaining: BTreeSet<String> = lost_ranges(session, &map);
-    while errors.is_empty() && !remaining.is_empty() && Instant::now() < until {
+    // Corrupt blocks become lost ranges only after some seconds.
+    let (errors, remaining): (Vec<String>, BTreeSet<String>) = loop {
+        let errors: Vec<String> = map.shards.iter().filter_map(ask).collect();
         thread::sleep(POLL_PAUSE);
-        remaining = lost_ranges(session, &map);
-    }
+        let remaining: BTreeSet<String> = lost_ranges(session, &map);
+        if !errors.is_empty() || remaining.is_empty() || Instant::now() >= until {
+            break (errors, remaining);
+        }
+    };
     let text: String = match remaining.first() {
         _ if !errors.is_empty() => {
-            format!("the losses of all shards but these are accepted:\n{}", errors.join("\n"))
+            format!("the losses of these shards were not accepted:\n{}", errors.join("\n"))
         }
         Some(range) => format!(
-            "keys are still lost: {range}\nIf they are in an eventual keyspace, drop that. Otherwise, run the command \
-             again."
+            "keys are still lost: {range}\nIf they are in an eventual keyspace, drop that with --purge. Otherwise the \
+             nodes may still be working on them; see 'kv doctor', and run the command again."
         ),
         None => "the lost keys now read as absent".into(),
     };
@@ -61,9 +83,9 @@ pub(crate) fn accept(
     Ok(ExitCode::of(errors.is_empty() && remaining.is_empty()))
 }
 
-/// The lost ranges that the reachable members report, in words.
+/// The lost and corrupt ranges that the reachable members report, in words.
 fn lost_ranges(session: &Session, map: &ClusterMap) -> BTreeSet<String> {
     let client = session.client.with_deadline(NODE_DEADLINE);
     let reports = map.members.iter().filter_map(|member| client.report(&member.address.0).ok());
-    reports.flat_map(|(_, report)| report.lost).collect()
+    reports.flat_map(|(_, report)| [report.lost, report.corrupt].concat()).collect()
 }

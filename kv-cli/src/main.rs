@@ -1,9 +1,8 @@
 //! `kv`: the command line of the key-value store.
 //!
-//! With a command, `kv` runs that and exits; without one it reads commands from a prompt. Every
-//! answer goes to standard output and every error to standard error, so that output can be piped.
-//! The exit code gives the result of the command ([`exit::ExitCode`]): above all, whether anything
-//! was changed.
+//! With a command, `kv` runs that and exits; without one it reads commands from a prompt. Every answer goes to standard
+//! output and every error to standard error, so that output can be piped. The exit code gives the result of the command
+//! ([`exit::ExitCode`]): above all, whether anything was changed.
 
 mod access;
 mod args;
@@ -79,7 +78,7 @@ fn main() -> std::process::ExitCode {
     if members::skips_shrink(&args) {
         return exit::ExitCode::Done.into();
     }
-    let session = Session::open(&args);
+    let session = losses::check_scope(&args).and_then(|()| Session::open(&args));
     if let (Ok(session), Some(name)) = (&session, args.unused_keyspace()) {
         output::warn(session, &format!("this command ignores --keyspace {name}"));
     }

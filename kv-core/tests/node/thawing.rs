@@ -14,7 +14,10 @@ use super::support::{Cluster, SHARD};
 
 /// Returns whether a node is asked to yield within the next seconds.
 fn is_asked(cluster: &mut Cluster, node: NodeId) -> bool {
-    let asks = |message: &PeerMessage| matches!(message, PeerMessage::Repair(it) if matches!(**it, RepairMessage::AskToYield(_)));
+    let asks = |message: &PeerMessage| {
+        let PeerMessage::Repair(message) = message else { return false };
+        matches!(**message, RepairMessage::AskToYield(_))
+    };
     cluster.sent.clear();
     cluster.run(Duration::from_secs(2));
     cluster.sent.iter().any(|frame| frame.to == node && frame.messages.iter().any(asks))

@@ -177,6 +177,103 @@ fn a_collection_whose_update_meets_a_lost_element_fails_as_a_whole() {
     cluster.check_values(&[("big", Some("string")), ("other", Some("value"))]);
 }
 
+/// A node whose hash `big` has lost an element.
+fn with_incomplete_hash(setup: &str) -> Cluster {
+    let mut cluster = Cluster::builder(1).options(&["--memory", "512MiB", "--shards", "1"]).start();
+    let line = |number| format!("hash set big f{number} {}\n", value(number));
+    let fields: String = (0..1_000).map(line).collect();
+    cluster.kv("batch --timeout 60").input(fields).succeeds();
+    cluster.kv(setup).succeeds();
+    cluster.kv("cluster compact").succeeds();
+    cluster.stop(0);
+    flip_value(&table_with(&cluster, 0, 500), 500);
+    cluster.restart(0);
+    cluster.kv("put other value --timeout 60").succeeds();
+    wait::until("the loss", || {
+        cluster.kv("cluster compact").output();
+        cluster.kv("hash get big f500 --timeout 1").output();
+        log(&cluster, 0).contains("has lost keys").then_some(())
+    });
+    cluster
+}
+
+#[test]
+fn accepting_the_loss_of_an_element_deletes_its_collection() {
+    let cluster = with_incomplete_hash("hash set small field value");
+    assert!(!cluster.kv("backup before.kvb").output().status.success());
+    cluster.kv("cluster accept-loss --yes").succeeds();
+    cluster.kv("backup after.kvb").succeeds().says("2 keys");
+    cluster.kv("hash get big f1").exits(1);
+}
+
+#[test]
+fn an_index_fails_rather_than_list_a_deleted_collection_that_had_lost_an_element() {
+    let cluster = with_incomplete_hash("index create by_field --prefix big --field f500:text");
+    cluster.kv("delete big").succeeds();
+    let found = cluster.kv("index find by_field").arg(value(500)).output();
+    assert!(String::from_utf8(found.stderr).unwrap().contains("has lost keys"));
+}
+
+#[test]
+fn the_loss_of_the_records_of_leases_cannot_be_accepted() {
+    let mut cluster = Cluster::builder(1).options(&["--shards", "1"]).start();
+    let lease = cluster.kv("lease grant 1h").succeeds().stdout;
+    cluster.kv(&format!("put leased yes --lease {}", lease.trim())).succeeds();
+    cluster.client().put("key", value(1)).unwrap();
+    cluster.kv("cluster compact").succeeds();
+    cluster.stop(0);
+    // So little data has only one block.
+    flip_value(&table_with(&cluster, 0, 1), 1);
+    cluster.restart(0);
+    cluster.kv("put key new --timeout 60").succeeds();
+    doctor_says(&cluster, "has lost keys");
+    cluster.kv("cluster accept-loss --yes").exits(1).says("keyspace 'kv.system' may be lost");
+}
+
+#[test]
+fn indexes_and_feeds_work_again_in_an_accepted_range() {
+    let mut cluster = Cluster::builder(1).options(&["--shards", "2"]).start();
+    (0..8).for_each(|number| _ = cluster.client().put(format!("k{number}"), "old").unwrap());
+    cluster.client().put("big", value(1)).unwrap();
+    cluster.kv("cluster compact").succeeds();
+    cluster.stop(0);
+    // The only block goes on from the first shard into the second, and so spans all internal rows of the first.
+    flip_value(&table_with(&cluster, 0, 1), 1);
+    cluster.restart(0);
+    cluster.kv("get big --timeout 3").output();
+    doctor_says(&cluster, "cannot read some keys");
+    cluster.kv("cluster accept-loss --yes").succeeds();
+
+    cluster.kv("index create by_name --prefix k --path $.name:text").succeeds();
+    cluster.kv("feed on").succeeds();
+    let before = cluster.client().put("first", "write").unwrap();
+    (0..8).for_each(|number| {
+        _ = cluster.client().put(format!("k{number}"), r#"{"name":"x"}"#).unwrap()
+    });
+    assert_eq!(cluster.kv("index find by_name x").succeeds().stdout.lines().count(), 8);
+    cluster.kv(&format!("watch --prefix k --after {} --count 8", before.0)).succeeds();
+}
+
+#[test]
+fn a_lease_ends_although_one_of_its_keys_is_lost() {
+    let mut cluster = Cluster::builder(1).options(&["--shards", "1"]).start();
+    let rows: String = (0..40).map(|number| format!("k{number:02},{}\n", value(number))).collect();
+    cluster.kv("import - --no-header").input(rows).succeeds();
+    let lease = cluster.kv("lease grant 1h").succeeds().stdout;
+    for number in [0, 20] {
+        let put = format!("put k{number:02} --lease {}", lease.trim());
+        cluster.kv(&put).arg(value(number + 100)).succeeds();
+    }
+    cluster.kv("cluster compact").succeeds();
+    cluster.stop(0);
+    flip_value(&table_with(&cluster, 0, 100), 100);
+    cluster.restart(0);
+    let lost = cluster.kv("cas k00 old new --timeout 60").output();
+    assert!(String::from_utf8(lost.stderr).unwrap().contains("lost"));
+    cluster.kv(&format!("lease revoke {lease}")).succeeds();
+    cluster.check_values(&[("k20", None)]);
+}
+
 /// Flips a bit of a [`value`] in a table.
 fn flip_value(table: &Path, number: u32) {
     let mut bytes = fs::read(table).unwrap();
@@ -232,13 +329,18 @@ fn accepted_losses_read_as_absent_and_no_longer_fail_an_export() {
     doctor_says(&cluster, "'kv cluster accept-loss'");
     let lost = has_lost_only_one_block(&cluster);
     cluster.kv("cluster accept-loss").exits(2).says("--yes");
+    cluster.kv("keyspace create other").succeeds();
+    cluster
+        .kv("cluster accept-loss --yes --keyspace other")
+        .exits(2)
+        .says("all keyspaces together");
     // The index would go on listing such keys.
     cluster.kv("index create by_name --prefix k --path $.name:text --timeout 60").succeeds();
-    cluster
-        .kv("cluster accept-loss --yes")
-        .exits(1)
-        .says("index 'by_name' depends on the lost keys");
+    cluster.kv("cluster accept-loss --yes").exits(1).says("depend on the lost keys: by_name");
     assert_eq!(has_lost_only_one_block(&cluster), lost);
+    // One of the lost keys may have that name.
+    let found = cluster.kv("index find by_name somebody").output();
+    assert!(String::from_utf8(found.stderr).unwrap().contains("has lost keys"));
 
     cluster.kv("index drop by_name").succeeds();
     cluster.kv("cluster accept-loss --yes").succeeds().says("now read as absent");

@@ -12,9 +12,9 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use kv_router::{Answer, Call, TxnHandle, TxnOp};
+use kv_router::{Answer, Call, CallError, TxnHandle, TxnOp};
 use kv_task::answer::Description;
-use kv_task::{Attempts, Store, StoreError as _, answer, catalog, join_all, mismatch, transact};
+use kv_task::{Attempts, Store, StoreError, answer, catalog, join_all, mismatch, transact};
 use kv_types::access::UserId;
 use kv_types::cluster_time::ClusterTime;
 use kv_types::feed::Feed;
@@ -426,6 +426,8 @@ impl<S: Store + 'static> Leases<S> {
                         Attachment::Owned(key)
                     }
                     Ok(_) => Attachment::Detached,
+                    // It stays lost, and must not keep the other keys alive.
+                    Err(error) if is_lost(&error) => Attachment::Detached,
                     Err(error) => match error.kind() {
                         Some(ErrorKind::NoKeyspace) => {
                             planted!(Mutant::DroppedKeyOutlivesLease, return Ok(None));
@@ -484,6 +486,10 @@ impl<S: Store + 'static> Leases<S> {
     pub(crate) async fn output(&self, call: Call) -> Result<Output, S::Error> {
         Ok(answer::done(self.store.call(call).await?).result?)
     }
+}
+
+fn is_lost(error: &impl StoreError) -> bool {
+    matches!(error.call_error(), Some(CallError::Refused(refusal)) if refusal.is_of_lost_key())
 }
 
 /// Returns whether the lease of a row owns the key with this description.

@@ -113,6 +113,7 @@ impl Engine {
         while let (None, Some(tree)) = (&self.damage, &mut self.tree) {
             let state: &mut Shard = self.state.shard_or_new(shard);
             let reclaimable: u64 = state.machine.reclaimable_bytes();
+            let loss_count: usize = state.machine.unsettled_losses().len();
             let is_replayed = |last: &LogIndex| state.machine.applied().index < *last;
             let is_tentative: bool = self.repairs.affects(state.local_id.0)
                 || self.tentative_until.get(&shard).is_some_and(is_replayed);
@@ -128,6 +129,8 @@ impl Engine {
                 Ok(bytes) => {
                     self.unpaid_bytes += bytes;
                     self.garbage.new_bytes += state.machine.reclaimable_bytes() - reclaimable;
+                    self.repairs.is_report_due |=
+                        state.machine.unsettled_losses().len() != loss_count;
                 }
                 Err(error) if !self.is_repairable(&error) => {
                     return StorageReply::Damaged(self.give_up(error));

@@ -48,6 +48,7 @@ pub(super) fn backlog_of(
         }
         Some(_) | None => Some(VecDeque::new()),
     };
+    expired.take_if(|_| machine.deletes_incomplete_collections());
     planted!(mutants, BacklogIgnoresSweeps, expired = Some(VecDeque::new()));
     let written = commands.iter().map_while(|command| match sweep_time(command) {
         Some(at) => {

@@ -132,11 +132,7 @@ impl<'a> ShardView<'a> {
 
     /// The ranges in which the absence of a keyspace's row is an error.
     fn lost(&self, keyspace: KeyspaceId) -> &'a [CorruptRange] {
-        match self.losses_of {
-            Some(machine) if keyspace.is_of_clients() => machine.unaccepted_losses(),
-            Some(machine) => machine.lost(),
-            None => &[],
-        }
+        self.losses_of.map_or(&[], |machine| machine.losses_for(keyspace))
     }
 
     /// Fails if a page that has covered these keys of the tree may lack rows.

@@ -263,7 +263,7 @@ impl Engine {
 
     fn lost_for_good(&self) -> impl Iterator<Item = &CorruptRange> {
         let machines = self.state.shards.values().map(|shard| &shard.machine);
-        machines.filter(|machine| !awaits_others(machine)).flat_map(Machine::unaccepted_losses)
+        machines.filter(|machine| !awaits_others(machine)).flat_map(Machine::unsettled_losses)
     }
 
     fn corruption(&self) -> Corruption {

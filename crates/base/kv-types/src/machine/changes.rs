@@ -20,6 +20,7 @@ use crate::op::{Key, KeyRange, PageLimit};
 use crate::read::Answer;
 use crate::txn::Prepared;
 use crate::values::{Datum, ErrorKind, Output, Saved, ValueError};
+use crate::wire::repair::CorruptRange;
 
 /// The rows that an answer passes, whether they are of its range or not. A reader holds a page of each shard.
 const PAGE: PageLimit = PageLimit { rows: 1_000, bytes: 64 * 1024 };
@@ -90,6 +91,15 @@ impl Derived {
             feeds.insert(place, state(place, id, feed));
         }
         self.feeds = feeds;
+    }
+
+    /// Makes the feeds that may have lost rows begin behind `newest`, so that their readers learn of the gap.
+    pub(super) fn restart_feeds_in(&mut self, lost: &[CorruptRange], newest: Timestamp) {
+        for state in self.feeds.values_mut() {
+            if lost.iter().any(|range| range.rows.overlaps_keyspace(state.rows)) {
+                state.least_floor = newest;
+            }
+        }
     }
 
     /// The feed of a keyspace as watchers may read it. Rows from the time of a backup feed may merge several commands.

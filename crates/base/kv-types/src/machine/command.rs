@@ -242,13 +242,13 @@ impl Command {
             | Self::Level(_)
             | Self::Sweep { .. }
             | Self::Catalog(_)
-            | Self::AcceptLosses(_)
             | Self::Schema(_) => Some(Vec::new()),
             Self::Meta(_)
             | Self::RaiseBound(_)
             | Self::RaiseTime(_)
             | Self::ChangeKeyspace { .. }
             | Self::Local(_)
+            | Self::AcceptLosses(_)
             | Self::ExpireLeases { .. } => None,
         }
     }

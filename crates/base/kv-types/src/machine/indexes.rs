@@ -52,6 +52,10 @@ impl<V: ReadView> Writer<'_, V> {
             }
             Stage::Built(_) => unreachable!("this index has work"),
         };
+        // The build has passed over lost keys as if they were absent.
+        if matches!(stage, Stage::Built(_)) {
+            self.ledger.lost.spread_to(&index);
+        }
         let progress: &mut Progress =
             self.ledger.derived.progress.get_mut(&index.id).expect("it was found there");
         let build: &mut Build = &mut progress.build;

@@ -3,7 +3,8 @@
 //! The store has dropped the corrupt blocks, and has deleted the older versions that they may have hidden. So a row
 //! that exists in such a range is right, and one that is absent may be lost. Reading an absent row fails, and so does a
 //! write that depends on the old value. Only a put brings the key back, until an operator *accepts* the loss. From then
-//! on a missing key of a client is absent. A missing internal row still fails, because other rows refer to it.
+//! on a missing key of a client is absent, and sweeps delete the collections that have lost elements. An index that
+//! may lack entries because of a loss, or have stale ones, is lost as a whole, and has to be dropped before that.
 //!
 //! The ranges are part of the machine, so they reach new replicas with its snapshot. They are the one part that does
 //! not come from the log, so a replica that adds any must be the only one, or be [frozen](Machine::is_frozen).
@@ -15,11 +16,13 @@ use core::mem;
 use serde::{Deserialize, Serialize};
 
 use super::Machine;
+use super::ledger::Ledger;
 use super::local::{Local, Refill};
 use super::view::{ReadView, with_rows};
 use super::writer::Writer;
 use crate::eventual::Losses;
 use crate::id::{KeyspaceId, Timestamp};
+use crate::index::Index;
 use crate::keyspace::Catalog;
 use crate::op::Key;
 use crate::values::{Datum, ErrorKind, Saved, Slot, ValueError, node_key, subtrees_of};
@@ -31,6 +34,8 @@ pub(super) struct Lost {
     pub(super) ranges: Vec<CorruptRange>,
     /// The first so many ranges are accepted.
     pub(super) accepted_count: usize,
+    /// After an acceptance: the key from which on collections may still lack elements.
+    pub(super) unchecked: Option<Key>,
     /// The number of losses so far.
     pub(super) count: u64,
     /// The progress of eventual keyspaces since the last one.
@@ -50,10 +55,72 @@ impl Lost {
         &self.ranges[self.accepted_count..]
     }
 
-    /// Accepts the ranges that an operator has seen. The shard may have lost more since.
-    pub(super) fn accept(&mut self, seen: &[RowRange]) {
-        let accepted = self.unaccepted().iter().take_while(|range| seen.contains(&range.rows));
-        self.accepted_count += accepted.count();
+    /// Accepts the ranges that an operator has seen, and returns them. The shard may have lost more since.
+    pub(super) fn accept(&mut self, seen: &[RowRange]) -> &[CorruptRange] {
+        let first: usize = self.accepted_count;
+        self.accepted_count +=
+            self.unaccepted().iter().take_while(|it| seen.contains(&it.rows)).count();
+        let accepted: &[CorruptRange] = &self.ranges[first..self.accepted_count];
+        if accepted.iter().any(|range| range.rows.overlaps_elements()) {
+            self.unchecked = Some(Key::new(""));
+        }
+        accepted
+    }
+
+    /// The ranges that may still affect the keys of clients.
+    fn unsettled(&self) -> &[CorruptRange] {
+        if self.unchecked.is_some() { &self.ranges } else { self.unaccepted() }
+    }
+
+    /// Gives up all entries of an index, if a loss may have kept them from following its keys.
+    pub(super) fn spread_to(&mut self, index: &Index) {
+        let Some(cause) = self.unsettled().iter().find(|range| range.rows.affects(index)) else {
+            return;
+        };
+        let rows = RowRange::of_keyspace(cause.rows.shard, KeyspaceId::of_index(index.id));
+        let range = CorruptRange { rows, damage: cause.damage.clone() };
+        if self.ranges.iter().all(|it| it.rows != range.rows) {
+            self.ranges.push(range);
+        }
+    }
+
+    /// See [`Machine::lacks_node`].
+    pub(super) fn lacks_node<V: ReadView>(
+        &self,
+        view: &V,
+        key: &Key,
+        datum: Datum,
+    ) -> Result<bool, V::Error> {
+        let nodes = || datum.node_keys(key.keyspace);
+        let (Some(first), Some(last)) = (nodes().next(), nodes().next_back()) else {
+            return Ok(false);
+        };
+        if !self.ranges.iter().any(|range| range.rows.overlaps_rows(&first, &last)) {
+            return Ok(false);
+        }
+        with_rows(view, Timestamp::MAX, |fetch| {
+            // Removing the value yields the children of its roots: leaves as removed nodes, and the others as garbage.
+            let slot =
+                Slot::open((key.keyspace, Some(datum)), fetch, Timestamp(0).into(), u64::MAX);
+            let removed = slot.and_then(|mut slot| {
+                slot.clear();
+                slot.save(&mut 0)
+            });
+            let Ok(Saved { generation, nodes, mut garbage, .. }) = removed else { return true };
+            if nodes
+                .iter()
+                .any(|(node, _)| fetch(&node_key(key.keyspace, generation, *node)).is_none())
+            {
+                return true;
+            }
+            while let Some(subtree) = garbage.pop() {
+                match fetch(&node_key(key.keyspace, generation, subtree.node)) {
+                    Some(row) => garbage.extend(subtrees_of(row)),
+                    None => return true,
+                }
+            }
+            false
+        })
     }
 
     /// Adds a row that the existing losses have made unusable.
@@ -93,9 +160,27 @@ impl Machine {
         &self.ledger.lost.ranges
     }
 
-    /// Those of them that no operator has accepted.
+    /// The ranges in which the absence of a keyspace's row is an error. After an acceptance, indexes are built anew and
+    /// feeds begin anew, but old reads may still look for elements.
+    pub fn losses_for(&self, keyspace: KeyspaceId) -> &[CorruptRange] {
+        let is_renewed: bool =
+            keyspace.is_of_clients() || keyspace.is_of_index() || keyspace.is_of_feed();
+        if is_renewed { self.unaccepted_losses() } else { self.lost() }
+    }
+
+    /// The [lost](Self::lost) ranges that no operator has accepted.
     pub fn unaccepted_losses(&self) -> &[CorruptRange] {
         self.ledger.lost.unaccepted()
+    }
+
+    /// The same, and the accepted ones too until the collections that lack elements are deleted.
+    pub fn unsettled_losses(&self) -> &[CorruptRange] {
+        self.ledger.lost.unsettled()
+    }
+
+    /// Returns whether sweeps may delete collections that lack elements.
+    pub fn deletes_incomplete_collections(&self) -> bool {
+        self.ledger.lost.unchecked.is_some()
     }
 
     /// Returns whether a keyspace of clients is gone for good.
@@ -156,30 +241,7 @@ impl Machine {
         key: &Key,
         datum: Datum,
     ) -> Result<bool, V::Error> {
-        let nodes = || datum.node_keys(key.keyspace);
-        let (Some(first), Some(last)) = (nodes().next(), nodes().next_back()) else {
-            return Ok(false);
-        };
-        if !self.lost().iter().any(|range| range.rows.overlaps_rows(&first, &last)) {
-            return Ok(false);
-        }
-        with_rows(view, Timestamp::MAX, |fetch| {
-            // Removing the value yields the roots of its trees.
-            let slot =
-                Slot::open((key.keyspace, Some(datum)), fetch, Timestamp(0).into(), u64::MAX);
-            let removed = slot.and_then(|mut slot| {
-                slot.clear();
-                slot.save(&mut 0)
-            });
-            let Ok(Saved { generation, mut garbage, .. }) = removed else { return true };
-            while let Some(subtree) = garbage.pop() {
-                match fetch(&node_key(key.keyspace, generation, subtree.node)) {
-                    Some(row) => garbage.extend(subtrees_of(row)),
-                    None => return true,
-                }
-            }
-            false
-        })
+        self.ledger.lost.lacks_node(view, key, datum)
     }
 
     /// Lets all lost rows read as absent from now on, and returns the ranges that were not accepted.
@@ -202,6 +264,21 @@ impl<V: ReadView> Writer<'_, V> {
             return Ok(false);
         }
         Ok(self.view.newest(key, Timestamp::MAX)?.is_none_or(|(_, datum)| datum.is_none()))
+    }
+
+    /// Gives up the indexes over a key whose old value has lost a node, because its entries cannot be found.
+    pub(super) fn check_indexed_value(
+        &mut self,
+        key: &Key,
+        old: Option<&Datum>,
+    ) -> Result<(), V::Error> {
+        let Ledger { lost, derived, .. } = &mut *self.ledger;
+        if let Some(old) = old.filter(|_| !lost.ranges.is_empty())
+            && lost.lacks_node(self.view, key, old.clone())?
+        {
+            derived.over(key).for_each(|index| lost.spread_to(index));
+        }
+        Ok(())
     }
 
     /// Gives up a collection whose update has met a lost node. An earlier process may have applied and acknowledged the

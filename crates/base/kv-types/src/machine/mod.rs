@@ -433,7 +433,8 @@ impl Machine {
                 (WriteBatch::default(), Outcome::None)
             }
             Command::AcceptLosses(seen) => {
-                self.ledger.lost.accept(&seen);
+                let accepted = self.ledger.lost.accept(&seen);
+                self.ledger.derived.restart_feeds_in(accepted, self.newest);
                 (WriteBatch::default(), Outcome::None)
             }
             Command::RaiseBound(raise) => {

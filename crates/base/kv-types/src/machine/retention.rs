@@ -101,6 +101,7 @@ impl Machine {
             usage: ledger.usage.clone(),
             newest: self.newest,
             is_behind: ledger.is_behind
+                || ledger.lost.unchecked.is_some()
                 || etcd_due_ms
                     .is_some_and(|ms| ms.saturating_add(ETCD_SLACK_MS) <= self.newest.millis())
                 || !ledger.garbage.is_empty()

@@ -12,6 +12,8 @@ use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 use core::mem;
 
+use bytes::Bytes;
+
 use super::Machine;
 use super::derived::Derived;
 use super::transactions::Transactions;
@@ -67,6 +69,9 @@ impl<V: ReadView> Writer<'_, V> {
         if self.ledger.derived.takes_turn() {
             return self.sweep_indexes(transactions);
         }
+        if let Some(start) = self.ledger.lost.unchecked.clone() {
+            return self.sweep_incomplete(start, transactions);
+        }
         let rows = (ROWS_MIN + (2 + READ_ROWS) * mem::take(&mut self.ledger.debt)).min(ROWS_MAX);
         // Garbage comes first, because the view does not show what the other jobs add to its queue.
         // These take turns, because both may want the same key.
@@ -77,6 +82,37 @@ impl<V: ReadView> Writer<'_, V> {
             Some((keyspace, bytes)) => self.sweep_dropped(Key { keyspace, bytes }, rows),
             None => self.sweep_expired(transactions, rows),
         }
+    }
+
+    /// Deletes the next collections that have [lost](super::lost) elements.
+    fn sweep_incomplete(
+        &mut self,
+        start: Key,
+        transactions: &Transactions,
+    ) -> Result<(), V::Error> {
+        let prepared = transactions.prepared.values().flat_map(|prepared| &prepared.part.writes);
+        let prepared: BTreeSet<Key> = prepared.map(TxnWrite::target).collect();
+        let (keyspace, mut rows): (KeyspaceId, u64) = (start.keyspace, ROWS_MAX);
+        let stop = self.visit(KeyRange { start, end: None }.closed(), |writer, key, datum| {
+            if rows == 0 {
+                return Ok(false);
+            }
+            rows -= 1;
+            if !writer.ledger.lost.lacks_node(writer.view, key, datum)? {
+                return Ok(true);
+            }
+            if prepared.contains(key) {
+                return Ok(false);
+            }
+            writer.purge(key.clone(), true, &mut rows).map(|()| true)
+        })?;
+        let mut later = self.ledger.catalog.keyspaces.iter().map(|it| it.id);
+        let next: Option<KeyspaceId> = later.find(|id| *id > keyspace && !id.is_eventual());
+        self.ledger.lost.unchecked = match stop {
+            Some(bytes) => Some(Key { keyspace, bytes }),
+            None => next.map(|keyspace| Key { keyspace, bytes: Bytes::new() }),
+        };
+        Ok(())
     }
 
     fn sweep_garbage(&mut self, mut rows: u64) -> Result<(), V::Error> {

@@ -189,6 +189,7 @@ impl<'a, V: ReadView> Writer<'a, V> {
         let before = old.as_ref().map(Before::of);
         let indexed: Option<Option<Datum>> =
             self.ledger.derived.over(&key).next().map(|_| old.clone());
+        self.check_indexed_value(&key, indexed.as_ref().and_then(Option::as_ref))?;
         let has_feed: bool = self.ledger.derived.feeds.contains_key(&key.keyspace);
         let result = with_rows(self.view, Timestamp::MAX, |fetch| {
             let mut slot = Slot::open((key.keyspace, old), fetch, moment, self.work_left)?;

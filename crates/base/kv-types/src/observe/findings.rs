@@ -217,7 +217,8 @@ impl Findings {
             }
             let advice = "Check the drive, and start the nodes that are down: the keys are repaired from any replica \
                           that can read them, and are given up only once all have answered. Stop and replace a node \
-                          that is gone for good or never catches up. Otherwise, stop all nodes and use \
+                          that is gone for good or never catches up. On a single node, use 'kv cluster accept-loss'. \
+                          Otherwise, stop all nodes and use \
                           'kv-node recover' on one of them, or restore a backup.";
             self.add((Critical, Topic::Damage), &[*node], text, advice);
         }
@@ -233,8 +234,8 @@ impl Findings {
                 text += &format!(" (and {} more ranges)", report.lost.len() - 1);
             }
             let advice = "Replace the drive that had this file. All other keys are served, but scans and backups of \
-                          the range fail. Restore the keyspace from a backup, or give the keys up with \
-                          'kv cluster accept-loss'.";
+                          the range fail. Give the keys up with 'kv cluster accept-loss', or drop their keyspace with \
+                          --purge; then restore them from a backup.";
             self.add((Critical, Topic::Damage), &[*node], text, advice);
         }
         let is_whole: bool =

@@ -205,10 +205,18 @@ impl Refusal {
     pub const NO_REPLICA: u16 = 14;
     /// Error code: the request needs keys that are corrupt on the node's disk, and are not repaired yet.
     pub const CORRUPT: u16 = 15;
+    /// Error code: the cluster's only member would form a second cluster if it lost its data, so no node may join.
+    pub const LONE_FOUNDER: u16 = 16;
 
     /// Returns whether this is an authentication or permission error.
     pub fn is_denial(&self) -> bool {
         matches!(self, Self::Other { code: Self::DENIED | Self::NO_LOGIN, .. })
+    }
+
+    /// Returns whether the request needs a key that corruption has destroyed on all replicas.
+    #[doc(hidden)]
+    pub fn is_of_lost_key(&self) -> bool {
+        matches!(self, Self::Other { code: Self::CORRUPT, class: RefusalClass::Final, .. })
     }
 
     /// Creates a rate limit rejection that says how long to wait.

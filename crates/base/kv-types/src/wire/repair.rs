@@ -83,17 +83,19 @@ impl RowRange {
     }
 
     /// Returns whether the range may have rows of a keyspace.
-    pub(crate) fn overlaps_keyspace(&self, id: KeyspaceId) -> bool {
+    pub fn overlaps_keyspace(&self, id: KeyspaceId) -> bool {
         self.overlaps(&id.0.to_be_bytes(), &(id.0 + 1).to_be_bytes())
     }
 
-    /// Returns whether the range may have entries of an index, or keys that the index covers.
+    /// Returns whether the range may have entries of an index, or keys that the index covers or their elements.
     pub fn affects(&self, index: &Index) -> bool {
         let prefix: Bytes = stored(&index.shape.prefix);
         let prefix: &[u8] = &prefix[..prefix.len() - KEY_END_BYTES];
         let has_keys: bool = (self.from[..] < *prefix || self.from.starts_with(prefix))
             && self.last.as_ref().is_none_or(|last| *prefix <= last[..]);
-        has_keys || self.overlaps_keyspace(KeyspaceId::of_index(index.id))
+        has_keys
+            || self.overlaps_elements_of(index.shape.prefix.keyspace)
+            || self.overlaps_keyspace(KeyspaceId::of_index(index.id))
     }
 
     /// Returns whether the range may have elements of a keyspace's collections.

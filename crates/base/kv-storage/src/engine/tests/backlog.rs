@@ -147,7 +147,8 @@ impl Writes {
 
     /// Returns a replica that has compacted all entries, one that has stalled before `later`, and an intact one.
     fn stall_before(&mut self, later: impl FnOnce(&mut Self), mutants: Mutants) -> [Replica; 3] {
-        let [mut ahead, mut behind, mut intact] = [mutants; 3].map(Replica::new);
+        let [mut ahead, mut behind, mut intact] =
+            [mutants; 3].map(|it| Replica::with_tables_of(32 << 10, it));
         ["!", "!!"].into_iter().for_each(|name| self.set(name, "<stalls>", Lifetime::Default));
         behind.follow(&self.0, 0);
         compact(&mut behind);
@@ -262,6 +263,26 @@ fn collections_check(mutants: Mutants) {
             (0..15).for_each(|_| writes.draw(&mut rng));
             [&mut ahead, &mut intact].into_iter().for_each(|it| it.follow(&writes.0, 0));
         }
+        // Then each value is whole or absent.
+        let lost = ahead
+            .engine
+            .machine(SHARDS[0])
+            .unwrap()
+            .lost()
+            .iter()
+            .map(|it| it.rows.clone())
+            .collect();
+        writes.push(|_, _| Command::AcceptLosses(lost));
+        writes.sweep();
+        [&mut ahead, &mut intact].into_iter().for_each(|it| it.follow(&writes.0, 0));
+        let absent = value(&mut intact, "never written", &writes.0);
+        for name in (0..NAME_COUNT).map(name) {
+            let found = value(&mut ahead, &name, &writes.0);
+            assert!(
+                found == absent || found == value(&mut intact, &name, &writes.0),
+                "{name} is {found:?}"
+            );
+        }
     }
     assert!(lost_count > 0 && kept_count > lost_count, "{lost_count} lost, {kept_count} kept");
 }
@@ -343,7 +364,7 @@ fn only_the_values_that_have_changed_or_expired_are_lost() {
 }
 
 #[test]
-fn an_accepted_loss_makes_keys_absent_but_no_collection_incomplete() {
+fn an_accepted_loss_makes_keys_and_incomplete_collections_absent() {
     let (mut writes, [mut replica, _]) = repaired(Mutants::NONE);
     let seen: Vec<_> = replica.corruption.lost.iter().map(|range| range.rows.clone()).collect();
     let mut accept = |seen: &[_], writes: &mut Writes| {
@@ -355,7 +376,17 @@ fn an_accepted_loss_makes_keys_absent_but_no_collection_incomplete() {
     };
     assert_eq!(accept(&[], &mut writes), [false, false]);
     assert_eq!(accept(&seen, &mut writes), [true, false]);
-    assert_eq!(read(&mut replica.engine, SHARDS[0], &key(0, b"changed")), None);
+    assert_ne!(replica.engine.machine(SHARDS[0]).unwrap().unsettled_losses(), []);
+    writes.sweep();
+    replica.follow(&writes.0, 0);
+    assert_eq!(replica.engine.machine(SHARDS[0]).unwrap().unsettled_losses(), []);
+    let absent = value(&mut replica, "never written", &writes.0);
+    for (name, is_absent) in
+        [("changed", true), ("changed hash", true), ("swept hash", true), ("hash", false)]
+    {
+        let found = value(&mut replica, name, &writes.0);
+        assert_eq!((found.is_ok(), found == absent), (true, is_absent), "{name}");
+    }
 
     writes.update(
         "changed",
