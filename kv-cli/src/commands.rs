@@ -96,22 +96,22 @@ fn run(session: &Session, command: Command, out: &mut dyn Write) -> Result<ExitC
         Command::Migrate(args) if crate::etcd::is_url(&args.source) => {
             crate::etcd::migrate(session, &args, out)
         }
-        Command::Migrate(args) if args.lease_owner.is_some() => {
-            Err(Failure::Usage("--lease-owner applies only to an etcd:// source".into()))
-        }
+        Command::Migrate(args) if args.lease_owner.is_some() || args.pre_copy => Err(
+            Failure::Usage("--lease-owner and --pre-copy apply only to an etcd:// source".into()),
+        ),
         Command::Migrate(args) => crate::redis::migrate(session, &args, out),
         Command::Bench(args) => bench::run(session, &args, out),
         Command::Verify(args) => crate::verify::run(session, &args, out),
         Command::Restore(RestoreArgs { path: Some(path), .. })
-        | Command::Backup(BackupArgs { command: Some(BackupCommand::Verify { path }), .. })
-            if session.is_prompt && path.as_os_str() == "-" =>
-        {
-            Err(Failure::Usage(
-                "standard input is already used for commands; specify a file".to_owned(),
-            ))
-        }
+        | Command::Backup(BackupArgs {
+            command: Some(BackupCommand::Verify { path, .. }), ..
+        }) if session.is_prompt && path.as_os_str() == "-" => Err(Failure::Usage(
+            "standard input is already used for commands; specify a file".to_owned(),
+        )),
         Command::Backup(args) => match args.command {
-            Some(BackupCommand::Verify { path }) => backup::verify(session, &path, out),
+            Some(BackupCommand::Verify { path, allow_incomplete }) => {
+                backup::verify(session, &path, &allow_incomplete, out)
+            }
             None => backup::take(session, &args, out),
         },
         Command::Restore(args) if args.abandon => backup::abandon(session, out),

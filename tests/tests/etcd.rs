@@ -126,6 +126,22 @@ fn migration_copies_keys_and_leases_and_reports_each_kind_of_difference() {
     assert_eq!(etcdctl(&own, "lease list"), etcdctl(&source, "lease list"));
     etcdctl(&own, &format!("lease revoke {lease}"));
     assert_eq!(etcdctl(&own, "get leased"), "");
+
+    // A write of the source falls into the copy sooner or later.
+    for (options, code) in [("--delete-extra", 1), ("--delete-extra --pre-copy", 0)] {
+        let copied = wait::until("a copy that the source outruns", || {
+            let output = std::thread::scope(|scope| {
+                let copy = scope.spawn(|| migrate(options).output());
+                while !copy.is_finished() {
+                    etcdctl(&source, "put busy 1");
+                }
+                copy.join().unwrap()
+            });
+            let report: Value = serde_json::from_slice(&output.stdout).unwrap();
+            (report["source_changed"] == true).then_some(output.status)
+        });
+        assert_eq!(copied.code(), Some(code));
+    }
     etcdctl(&source, "del a --from-key");
     migrate("--delete-extra").exits(2).says("the source is empty");
 }

@@ -25,6 +25,10 @@ pub(crate) struct BackupArgs {
     /// with a directory.
     #[arg(long, value_name = "KEYSPACE")]
     pub(crate) exclude: Vec<String>,
+    /// Save these keyspaces although they are being restored; @standby allows a backup of a standby. Not allowed with a
+    /// directory.
+    #[arg(long, value_name = "NAME,...", value_delimiter = ',')]
+    pub(crate) allow_incomplete: Vec<String>,
     #[command(subcommand)]
     pub(crate) command: Option<BackupCommand>,
 }
@@ -40,6 +44,9 @@ pub(crate) enum BackupCommand {
         /// Backup file, backup directory, s3:// URL, or - for standard input.
         #[arg(value_name = "DIR|FILE|URL")]
         path: PathBuf,
+        /// Accept a backup that lacks these keyspaces or a part of them; @standby accepts one of a standby.
+        #[arg(long, value_name = "NAME,...", value_delimiter = ',')]
+        allow_incomplete: Vec<String>,
     },
 }
 
@@ -88,6 +95,9 @@ pub(crate) struct RestoreArgs {
     /// Restore even if this cluster gives somebody permissions that they did not have when the backup was taken.
     #[arg(long)]
     pub(crate) allow_wider_access: bool,
+    /// Restore a backup that lacks these keyspaces or a part of them; @standby accepts one of a standby.
+    #[arg(long, value_name = "NAME,...", value_delimiter = ',')]
+    pub(crate) allow_incomplete: Vec<String>,
     /// How far the source's cluster time was behind the clocks, for a backup that 0.4.0 or earlier took after an
     /// outage. Without it, keys that had a TTL then may count as expired.
     #[arg(long, value_name = "TIME", value_parser = crate::values::duration_ms)]

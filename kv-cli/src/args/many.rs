@@ -250,6 +250,9 @@ pub(crate) struct MigrateArgs {
     /// Copy again, and delete all keys and functions that the source lacks, whoever wrote them.
     #[arg(long, conflicts_with = "compare")]
     pub(crate) delete_extra: bool,
+    /// Succeed even if etcd was written during the copy. Use this for a first copy that shortens the final one.
+    #[arg(long, conflicts_with = "compare")]
+    pub(crate) pre_copy: bool,
     /// The user who can renew the leases that are copied from etcd. Required if the cluster has users.
     #[arg(long, value_name = "USER")]
     pub(crate) lease_owner: Option<String>,

@@ -26,7 +26,7 @@ use super::Remote;
 use crate::args::MigrateArgs;
 use crate::exit::ExitCode;
 use crate::failure::Failure;
-use crate::output::{counted, warn};
+use crate::output::counted;
 use crate::preflight::Permissions;
 use crate::progress;
 use crate::session::Session;
@@ -133,13 +133,10 @@ pub(crate) fn migrate(
         })?,
     };
     let (revision, lease_count): (i64, u64) = (migration.revision, migration.leases.len() as u64);
-    let has_changed: bool = current(&mut migration.source).is_ok_and(|now| now.revision > revision);
-    if has_changed && !args.compare {
-        warn(
-            session,
-            "the source has moved on since that revision; stop its writers, and copy again with --delete-extra",
-        );
-    }
+    let now: Result<ResponseHeader, Failure> = current(&mut migration.source);
+    // A source that no longer answers may have been written before that.
+    let has_changed: bool = !now.is_ok_and(|now| now.revision <= revision);
+    let is_outdated: bool = has_changed && !args.pre_copy;
     if migration.deleted_count > 0 {
         session.remark(&format!(
             "deleted {} that the source lacks",
@@ -147,6 +144,10 @@ pub(crate) fn migrate(
         ));
     }
     let verdict: String = match different_count {
+        0 if has_changed => {
+            let next: &str = "stop its writers, and copy again with --delete-extra";
+            format!("the source has moved on since, or no longer answers; {next}")
+        }
         0 => "both sides match".into(),
         _ => format!("{}:\n{}", counted(different_count, "difference"), shown.join("\n")),
     };
@@ -161,7 +162,7 @@ pub(crate) fn migrate(
         "differences": shown, "source_changed": has_changed, "deleted": migration.deleted_count,
     });
     let printed: Result<ExitCode, Failure> = session.style.print(&text, &answer, out);
-    if different_count > 0 { Ok(ExitCode::No) } else { printed }
+    if different_count > 0 || is_outdated { Ok(ExitCode::No) } else { printed }
 }
 
 fn current(source: &mut Remote) -> Result<ResponseHeader, Failure> {

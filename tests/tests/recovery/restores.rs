@@ -452,9 +452,30 @@ fn an_interrupted_restore_that_is_resumed_with_a_newer_backup_has_only_that_one(
     target.kv("doctor").exits(1).says("read-only");
     script(&source, "delete k0 k1 k2\nbackup b\n");
     restore("").exits(2).says("--resume");
-    target.kv("backup partial.kvb").succeeds().says("only a part of default");
+    target.kv("backup partial.kvb").exits(2).says("--allow-incomplete default");
+    target.kv("backup directory --allow-incomplete default").exits(2).says("specify a file");
+    target.kv("backup partial.kvb --allow-incomplete default").succeeds();
+    target.kv("backup verify partial.kvb").exits(1).says("middle of a restore");
+    target.kv("backup verify partial.kvb --allow-incomplete other").exits(1);
+    target.kv("backup verify partial.kvb --allow-incomplete default").succeeds();
     restore("--resume").succeeds();
     assert!(export(&target, "") == export(&source, ""));
+    target
+        .kv("restore partial.kvb --only default --into copy")
+        .exits(2)
+        .says("middle of a restore");
+}
+
+#[test]
+fn a_file_with_a_second_backup_behind_the_first_is_rejected() {
+    let (source, target) = (Cluster::start(1), Cluster::start(1));
+    script(&source, "put key old\nbackup old.kvb\nput key new\nbackup new.kvb\n");
+    let [old, new] = ["old.kvb", "new.kvb"].map(|name| fs::read(source.path(name)).unwrap());
+    fs::write(target.path("both.kvb"), [&old[..], &new].concat()).unwrap();
+    let says = format!("ends after {} bytes", old.len());
+    target.kv("backup verify both.kvb").exits(1).says(&says);
+    target.kv("restore both.kvb").exits(2).says(&says);
+    target.check_values(&[("key", None)]);
 }
 
 #[test]

@@ -245,7 +245,10 @@ fn a_keyspace_without_a_reachable_replica_can_be_excluded_from_a_backup() {
 
     let target = Cluster::start(1);
     let lost = "role 'cached': read on keyspace 'cache', which is not in the backup";
-    target.kv("restore").arg(cluster.path("rest.kvb")).succeeds().says(lost);
+    let restore = |options: &str| target.kv("restore").arg(cluster.path("rest.kvb")).line(options);
+    restore("").exits(2).says("keyspace 'cache' is excluded");
+    restore("--allow-incomplete cache").succeeds().says(lost);
+    restore("--only default --into copy").succeeds();
     target.check_values(&[("a", Some("1"))]);
     assert!(!target.kv("keyspace list").succeeds().stdout.contains("cache"));
 }

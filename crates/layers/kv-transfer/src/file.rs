@@ -2,8 +2,8 @@
 //!
 //! ```text
 //!   8  "KVBACKUP"
-//!   4  version: 4 if cluster time lagged, 3 if users or indexes need level 3, 2 if there are indexes,
-//!      feeds or users, else 1; numbers are little endian
+//!   4  version: 5 if it is incomplete, 4 if cluster time lagged, 3 if users or indexes need level 3,
+//!      2 if there are indexes, feeds or users, else 1; numbers are little endian
 //! then blocks, of which the first holds the header, from version 2 on the second those, and each
 //! other one a list of entries:
 //!   4  length of the compressed content
@@ -16,7 +16,7 @@
 //! else 3.
 //!
 //! Each checksum depends on all earlier ones, and the last entry marks the end. So no block can be
-//! changed, moved or lost unnoticed.
+//! changed, moved, lost or added unnoticed.
 
 use std::collections::BTreeMap;
 use std::fmt::Display;
@@ -40,6 +40,7 @@ use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::clocks::SourceTime;
+use crate::gaps::Gap;
 use crate::moment;
 use crate::mutants::Mutant;
 use crate::record::{Item, Record};
@@ -83,6 +84,8 @@ pub(crate) enum SchemaItem {
     AccessExtras(Extras),
     /// The milliseconds by which cluster time was behind the wall clocks. Since version 4.
     Lag(u64),
+    /// Something that the backup lacks. Since version 5.
+    Gap(Gap),
 }
 
 impl SchemaItem {
@@ -105,6 +108,7 @@ impl SchemaItem {
             }
             Self::AccessExtras(_) => 3,
             Self::Lag(_) => 4,
+            Self::Gap(_) => 5,
             Self::Index { .. } | Self::Access(_) | Self::Feed(..) => 2,
         }
     }
@@ -115,6 +119,13 @@ impl Header {
         self.schema.iter().find_map(|item| {
             if let SchemaItem::AccessExtras(extras) = item { Some(extras) } else { None }
         })
+    }
+
+    /// What it lacks. Backups before release 0.6.0 do not record that.
+    pub fn gaps(&self) -> impl Iterator<Item = &Gap> {
+        self.schema
+            .iter()
+            .filter_map(|item| if let SchemaItem::Gap(gap) = item { Some(gap) } else { None })
     }
 
     /// Its moment with the lag of cluster time then. Backups before release 0.5.0 do not record a lag.
@@ -433,7 +444,7 @@ impl Reader {
         }
         match u32::from_le_bytes(reader.fill([0; 4])?) {
             1 => Ok((reader.read_block()?, reader)),
-            version @ 2..=4 => {
+            version @ 2..=5 => {
                 let header: Header = reader.read_block()?;
                 let schema: Vec<SchemaItem> = reader.read_block()?;
                 // No checksum covers the version, and two of these differ by one bit.
@@ -452,10 +463,25 @@ impl Reader {
     pub(crate) fn next(&mut self) -> Result<Entry, Flaw> {
         loop {
             match self.entries.next() {
+                Some(end @ Entry::End(_)) => return self.check_nothing_follows().map(|()| end),
                 Some(entry) => return Ok(entry),
                 None => self.entries = self.read_block::<Vec<Entry>>()?.into_iter(),
             }
         }
+    }
+
+    /// A newer backup may have been appended, which its owner would take for the one that is restored.
+    fn check_nothing_follows(&mut self) -> Result<(), Flaw> {
+        let rest = io::copy(&mut self.file.by_ref().take(1), &mut io::sink());
+        if rest.map_err(|error| Flaw::of(&self.path, error))? == 0 {
+            return Ok(());
+        }
+        let what: String = format!(
+            "the backup ends after {} bytes, but the file goes on; if several backups were appended to it, split it \
+             there",
+            self.offset
+        );
+        Err(Flaw::of(&self.path, what))
     }
 
     fn read_block<T: DeserializeOwned>(&mut self) -> Result<T, Flaw> {

@@ -4,9 +4,8 @@
 //! Keys travel as [records](record), each a string or one element of a collection, so no collection has to fit into
 //! memory. They are [stored](store) in rounds, and storing a round again does no harm.
 //!
-//! A backup is a [file](mod@file) with all keys of all keyspaces at one timestamp, in order. An incremental
-//! one names the backup that it builds on, and has only the keys whose versions differ from that, and
-//! those that are gone. Such files form a [chain], which is merged while it is read.
+//! A backup is a [file](mod@file) with all keys of all keyspaces at one timestamp, in order. An incremental one has the
+//! keys that have changed or gone since its base. Such files form a [chain], which is merged while it is read.
 //!
 //! The differences are found by walking the chain beside the cluster's listing ([`take`]). So they are
 //! right however long ago the last backup was, and whatever the cluster has forgotten since.
@@ -23,6 +22,7 @@ mod cluster;
 mod continuous;
 mod etcd;
 mod file;
+mod gaps;
 pub mod groups;
 mod handoff;
 mod kinds;
@@ -53,6 +53,7 @@ pub use continuous::{
 };
 pub use etcd::leased_etcd_keys;
 pub use file::{EXTENSION, Files, Flaw, Header, Space, Storage, Upload};
+pub use gaps::Gap;
 pub use handoff::await_handoff;
 pub use kinds::Kinds;
 pub use leased::leased_keys;

@@ -20,6 +20,7 @@ use crate::Error;
 use crate::chain::Chain;
 use crate::cluster::Cluster;
 use crate::file::{Entry, Files, Flaw, Header, SchemaItem, Space, Tally, Writer};
+use crate::gaps::Gap;
 use crate::leased::Omitted;
 use crate::value::{AHEAD_KEYS, Value};
 
@@ -180,7 +181,13 @@ pub struct Attempt<'a, S> {
 impl<S: Handle> Attempt<'_, S> {
     /// Leaves these eventual keyspaces out of the backup.
     pub fn exclude(&mut self, keyspaces: &[KeyspaceId]) {
-        self.header.keyspaces.retain(|space| !keyspaces.contains(&space.id));
+        let excluded = self.header.keyspaces.extract_if(.., |space| keyspaces.contains(&space.id));
+        self.header.schema.extend(excluded.map(|space| SchemaItem::Gap(Gap::Excluded(space.name))));
+    }
+
+    /// Records something else that the backup lacks.
+    pub fn add_gap(&mut self, gap: Gap) {
+        self.header.schema.push(SchemaItem::Gap(gap));
     }
 
     /// Writes the file. Returns the numbers of all keys, of those that were saved, and of those that are gone.

@@ -121,6 +121,7 @@ fn request(args: &RestoreArgs, source: Source) -> Request {
     request.into = args.into.clone();
     request.allows_wider_access = args.allow_wider_access;
     request.allows_stray_writes = args.allow_stray_writes;
+    request.accepted_gaps = args.allow_incomplete.clone();
     request.forces_time = args.force;
     request.source_lag_ms = args.source_lag.unwrap_or(0);
     request

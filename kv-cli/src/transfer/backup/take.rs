@@ -1,5 +1,6 @@
 //! `kv backup`.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::io::{self, IsTerminal as _, Write};
 use std::path::{Path, PathBuf};
@@ -7,7 +8,7 @@ use std::path::{Path, PathBuf};
 use bytesize::ByteSize;
 use kv_bucket::{is_url, make_directory};
 use kv_client::Client;
-use kv_transfer::{Attempt, Backup, EXTENSION, Header, Shelf, Storage, Upload};
+use kv_transfer::{Attempt, Backup, EXTENSION, Gap, Header, Shelf, Storage, Upload};
 use kv_types::id::{ClusterId, KeyspaceId};
 use serde_json::json;
 
@@ -119,20 +120,7 @@ fn take_into(
     }
     crate::time::warn_of_saved_expiries(session, &crate::time::fetch(session)?);
     let at = args.at.map(|at| at.in_cluster(session)).transpose()?;
-    if let Some(time) = crate::status::standby_position(session).map(crate::at::shown) {
-        let lacks: &str =
-            "so its backup lacks indexes, users and settings; back up the source instead";
-        crate::output::warn(
-            session,
-            &format!("this cluster is a standby with the data as of {time}, {lacks}"),
-        );
-    } else if let names @ [_, ..] = &crate::status::sealed_keyspaces(session)[..] {
-        let text = format!(
-            "a restore is unfinished, so the backup has only a part of {}",
-            names.join(", ")
-        );
-        crate::output::warn(session, &text);
-    }
+    let earlier_gaps: BTreeSet<Gap> = unfinished_parts(session, args, &target)?;
     let is_saved = |id: KeyspaceId| !excluded.contains(&id);
     for warning in session.client.wait(kv_transfer::await_handoff(&cluster.store, is_saved))? {
         crate::output::warn(session, &warning);
@@ -147,6 +135,9 @@ fn take_into(
     let result = loop {
         let attempt = session.client.wait(backup.attempt(storage, target.newest()));
         let written = attempt.map_err(Failure::from).and_then(|mut attempt| {
+            // A restore may have begun or ended around the moment of the backup.
+            let gaps: BTreeSet<Gap> = &earlier_gaps | &unfinished_parts(session, args, &target)?;
+            gaps.into_iter().for_each(|gap| attempt.add_gap(gap));
             attempt.exclude(&excluded);
             write(session, attempt, (storage, &target), out)
         });
@@ -161,6 +152,34 @@ fn take_into(
     };
     session.client.wait(backup.end());
     result
+}
+
+/// What a backup would lack now because of a restore. Fails unless the user has accepted all of it.
+fn unfinished_parts(
+    session: &Session,
+    args: &BackupArgs,
+    target: &Target<'_>,
+) -> Result<BTreeSet<Gap>, Failure> {
+    let sealed: Vec<String> =
+        session.client.wait(kv_transfer::sealed_keyspaces(&session.cluster().store))?;
+    let gaps: BTreeSet<Gap> = if !sealed.is_empty()
+        && crate::status::standby_position(session).is_some()
+    {
+        [Gap::Standby].into()
+    } else {
+        sealed.into_iter().filter(|it| !args.exclude.contains(it)).map(Gap::Unfinished).collect()
+    };
+    // A partial backup must not become the latest one of a directory.
+    let accepted: &[String] =
+        if matches!(target, Target::Directory(..)) { &[] } else { &args.allow_incomplete };
+    let Some((what, _)) = Gap::unaccepted(&gaps, accepted) else { return Ok(gaps) };
+    let names: Vec<&str> = gaps.iter().map(Gap::name).collect();
+    let next: String = format!(
+        "Finish or abandon the restore, or back up its source. To save what is here, specify a file such as \
+         partial.kvb, and add --allow-incomplete {}.",
+        names.join(",")
+    );
+    Err(Failure::Mistyped { what, next: Some(next) })
 }
 
 /// Indexes, tables and leases refer to strict keyspaces, so only eventual ones can be left out.

@@ -4,7 +4,7 @@ use std::io::Write;
 use std::path::{Path, PathBuf};
 
 use console::style;
-use kv_transfer::{Archive, Chain, Files, Flaw, Shelf};
+use kv_transfer::{Archive, Chain, Files, Flaw, Gap, Shelf};
 use kv_types::keyspace::SYSTEM_NAMES;
 use serde_json::json;
 
@@ -19,6 +19,7 @@ use crate::{notation, progress};
 pub(crate) fn verify(
     session: &Session,
     path: &Path,
+    accepted_gaps: &[String],
     out: &mut dyn Write,
 ) -> Result<ExitCode, Failure> {
     let (mut files, mut flaws): (Vec<PathBuf>, Vec<Flaw>) = (vec![path.to_owned()], Vec::new());
@@ -35,7 +36,7 @@ pub(crate) fn verify(
     let changes = changes.filter_map(|path| read_changes(session, source, path).transpose());
     for result in files
         .iter()
-        .map(|file| read(session, source, file))
+        .map(|file| read(session, source, file, accepted_gaps))
         .chain(changes)
         .chain(flaws.into_iter().map(Err))
     {
@@ -53,6 +54,7 @@ fn read(
     session: &Session,
     source: &dyn Files,
     path: &Path,
+    accepted_gaps: &[String],
 ) -> Result<(String, serde_json::Value), Flaw> {
     let (file, bar) =
         (path.display().to_string(), progress::bar(session.style.format, "records checked", None));
@@ -63,6 +65,9 @@ fn read(
     let mut chain = Chain::open(source, path).map_err(explain)?;
     while chain.next_record().map_err(explain)?.is_some() {
         bar.inc(1);
+    }
+    if let Some((what, next)) = Gap::unaccepted(chain.header.gaps(), accepted_gaps) {
+        return Err(Flaw::of(path, format!("{what}. {next}")));
     }
     let (keys, time) = (chain.key_count(), chain.header.time());
     let names: Vec<&str> = chain.header.keyspaces.iter().map(|space| space.name.as_str()).collect();

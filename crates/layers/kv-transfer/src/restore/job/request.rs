@@ -9,7 +9,8 @@ use kv_types::keyspace::DEFAULT_NAME;
 use crate::Error;
 use crate::continuous::Selection;
 use crate::file::Header;
-use crate::restore::Plan;
+use crate::gaps::Gap;
+use crate::restore::{Plan, refuse};
 
 /// Where the data comes from.
 #[derive(Clone, Debug)]
@@ -68,6 +69,8 @@ pub struct Request {
     pub allows_wider_access: bool,
     /// Promotes a standby that clients may have written to, if it cannot be reloaded.
     pub allows_stray_writes: bool,
+    /// The [names](Gap::name) of what the backup may lack.
+    pub accepted_gaps: Vec<String>,
     /// Advances cluster time even if the backup is dated far in the future.
     pub forces_time: bool,
     /// The lag of the source's cluster time, for a backup that is too old to record one.
@@ -85,12 +88,19 @@ impl Request {
             into: None,
             allows_wider_access: false,
             allows_stray_writes: false,
+            accepted_gaps: Vec::new(),
             forces_time: false,
             source_lag_ms: 0,
         }
     }
 
     pub(super) fn plan<E>(&self, header: &Header) -> Result<Plan, Error<E>> {
+        let matters = |gap: &&Gap| self.only.as_ref().is_none_or(|only| gap.affects(only));
+        if let Some((what, next)) =
+            Gap::unaccepted(header.gaps().filter(matters), &self.accepted_gaps)
+        {
+            return refuse(what, &next);
+        }
         Plan::of(header, self.only.as_deref(), self.into.as_deref())
     }
 
