@@ -98,13 +98,16 @@ spec:
             # Empty, and so ignored, unless Kubernetes copies this label from the machine to the pod.
             - {name: KV_NODE_ZONE, valueFrom: {fieldRef: {fieldPath: "metadata.labels['topology.kubernetes.io/zone']"}}}
             # DNS caches can still resolve a pod's name to its old address.
-            - {name: KV_NODE_ADVERTISE, value: "$(POD_IP):7101"}
+            - {name: KV_NODE_ADVERTISE, value: "$(POD_IP)"}
+            # An empty host stands for IPv4 and IPv6.
+            - {name: KV_NODE_LISTEN, value: ":7101"}
+            - {name: KV_NODE_ADMIN, value: ":7100"}
             - {name: KV_NODE_FOUNDERS, value: "kv-1.kv-peers:7101,kv-2.kv-peers:7101,kv-3.kv-peers:7101"}
             - {name: KV_NODE_JOIN, value: "kv:7101,kv-peers:7101"}
             - {name: KV_NODE_DATA_DIR, value: "/data/node"}
             - {name: KV_NODE_MEMORY, value: "1GiB"}
-            - {name: KV_NODE_REDIS, value: "0.0.0.0:6379"}
-            - {name: KV_NODE_HTTP, value: "0.0.0.0:7180"}
+            - {name: KV_NODE_REDIS, value: ":6379"}
+            - {name: KV_NODE_HTTP, value: ":7180"}
             - {name: KV_NODE_HTTP_HOST, value: "kv,kv.default,kv.default.svc,kv.default.svc.cluster.local"}
             - {name: KV_NODE_TLS, value: /tls}
             - {name: KV_TLS, value: /tls}

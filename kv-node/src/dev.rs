@@ -22,6 +22,7 @@ use tokio::time::{sleep, timeout};
 
 use crate::bootstrap::join::{ANSWER_TIMEOUT, exchange};
 use crate::config::args::{BASE_PORT, DISK_RESERVE_MIB_MIN, DevArgs, StartArgs};
+use crate::config::settings::Settings;
 use crate::disk;
 use crate::error::NodeError;
 use crate::runtime::memory::Memory;
@@ -55,7 +56,12 @@ pub(crate) fn run(args: &DevArgs) -> Result<(), NodeError> {
     };
     let shutdown = Shutdown::of_whole_cluster();
     let mut nodes = (1..=args.nodes)
-        .map(|id| run::bind(settings(args, &root, id).check()?, shutdown.clone()))
+        .map(|id| {
+            // Nobody can change the options of these nodes, so they let others join as they are.
+            let settings =
+                Settings { is_lone_founder: false, ..settings(args, &root, id).check()? };
+            run::bind(settings, shutdown.clone())
+        })
         .collect::<Result<Vec<_>, _>>()?;
     // A second cluster on the machine must not take a port that a third one is going to want.
     let usual = if args.base_port == BASE_PORT { BASE_PORT - 1 } else { 0 };

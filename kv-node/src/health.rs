@@ -1,9 +1,9 @@
 //! `kv-node health`: the probe of an image that has no other program for it.
 
-use std::io;
 use std::process::ExitCode;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
+use std::{io, thread};
 
 use kv_client::dial;
 use kv_client::tls::{Stream, provider};
@@ -19,6 +19,7 @@ use crate::config::args::HealthArgs;
 use crate::error::NodeError;
 
 const DEADLINE: Duration = Duration::from_secs(3);
+const POLL_PAUSE: Duration = Duration::from_millis(100);
 const ANSWER_BYTES_MAX: u64 = 4_096;
 
 /// Prints the answer of the node. Code 1 is the only failure that Docker knows.
@@ -28,23 +29,31 @@ const ANSWER_BYTES_MAX: u64 = 4_096;
 pub(crate) fn run(args: &HealthArgs) -> Result<ExitCode, NodeError> {
     let tls = args.security.files().map(|files| files.server_name()).transpose()?;
     let runtime = crate::runtime::run::runtime()?;
-    let answer = runtime.block_on(async { timeout(DEADLINE, ask(args, tls)).await? });
+    let started: Instant = Instant::now();
+    let answer: String = loop {
+        let answer = runtime.block_on(async { timeout(DEADLINE, ask(args, tls.clone())).await? });
+        let answer: String =
+            answer.unwrap_or_else(|error| format!("{} does not respond: {error}", args.admin));
+        if is_success(&answer) || started.elapsed() >= args.wait {
+            break answer;
+        }
+        thread::sleep(POLL_PAUSE);
+    };
     runtime.shutdown_background();
-    let answer: String =
-        answer.unwrap_or_else(|error| format!("{} does not respond: {error}", args.admin));
     _ = io::Write::write_all(
         &mut io::stdout(),
         format!("{}\n", answer.trim().lines().last().unwrap_or_default()).as_bytes(),
     );
-    Ok(if answer.starts_with("HTTP/") && answer.get(9..12) == Some("200") {
-        ExitCode::SUCCESS
-    } else {
-        ExitCode::FAILURE
-    })
+    Ok(if is_success(&answer) { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+}
+
+fn is_success(answer: &str) -> bool {
+    answer.starts_with("HTTP/") && answer.get(9..12) == Some("200")
 }
 
 async fn ask(args: &HealthArgs, tls: Option<ServerName<'static>>) -> io::Result<String> {
-    let (address, mut answer) = (Address(args.admin.clone()), String::new());
+    let host: &str = if args.admin.starts_with(':') { "127.0.0.1" } else { "" };
+    let (address, mut answer) = (Address(format!("{host}{}", args.admin)), String::new());
     let mut stream: Box<dyn Stream> = match tls {
         Some(name) => {
             Box::new(AnyServer::connector().connect(name, dial::connect(&address).await?).await?)

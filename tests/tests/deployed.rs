@@ -48,11 +48,16 @@ fn wait_for_members(cluster: &Cluster, ids: &[u64]) {
 #[test]
 fn nodes_that_wait_for_a_single_founder_get_three_replicas() {
     let mut cluster = Cluster::builder(3).prepare();
-    for at in [2, 1, 0] {
+    let start = |cluster: &mut Cluster, at: usize, may_bootstrap: bool| {
         let mut command = cluster.waiting_command(at);
         command.args(["--founders", &cluster.address(0), "--shards", "2"]);
+        command.env("KV_NODE_BOOTSTRAP", may_bootstrap.to_string());
         cluster.start_with(at, command);
-    }
+    };
+    start(&mut cluster, 0, true);
+    wait_for_members(&cluster, &[1]);
+    cluster.stop(0);
+    [2, 1, 0].into_iter().for_each(|at| start(&mut cluster, at, false));
     wait_for_members(&cluster, &[1, 2, 3]);
     assert_eq!(cluster.client().map().unwrap().map.replica_count, 3);
 }
@@ -268,6 +273,7 @@ fn options_come_from_the_command_line_the_environment_and_a_file() {
 #[test]
 fn a_joiner_is_ready_only_while_the_others_reach_it() {
     let (mut cluster, ports) = (Cluster::start(1), ports::free(2));
+    cluster.allow_growth();
     let (at, admin) = (cluster.start_another(false), format!("127.0.0.1:{}", ports[0]));
     let health = || Run::new(build::kv_node()).arg("health").env("KV_NODE_ADMIN", &admin);
     health().arg("--live").exits(1);
@@ -398,5 +404,21 @@ fn a_lost_disk_replaces_the_member_that_last_ran_at_its_address() {
         let active =
             members().into_iter().filter(|it| it.state == kv_types::cluster::MemberState::Active);
         active.map(|member| member.id.0).eq([1, 2, 4]).then_some(())
+    });
+}
+
+#[test]
+fn health_waits_for_a_node_that_starts_later() {
+    let mut cluster = Cluster::builder(1).frontends().prepare();
+    let admin: String = format!("127.0.0.1:{}", cluster.ports(0).admin);
+    let health = |wait: &str| {
+        Run::new(build::kv_node()).line(&format!("health --admin {admin} --wait {wait}"))
+    };
+    health("300ms").exits(1).says("does not respond");
+    std::thread::scope(|scope| {
+        let waiting = scope.spawn(|| health("2m").succeeds());
+        std::thread::sleep(Duration::from_millis(500));
+        cluster.restart(0);
+        waiting.join().unwrap().says("\"ready\":true");
     });
 }

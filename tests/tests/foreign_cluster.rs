@@ -141,6 +141,56 @@ fn an_emptied_bootstrap_node_waits_to_rejoin_instead_of_forming_a_second_cluster
 }
 
 #[test]
+fn a_cluster_grows_only_once_its_lone_founder_can_form_no_second_one() {
+    let mut cluster = Cluster::builder(1).prepare();
+    cluster.start_with(0, lone_founder(&cluster, 0));
+    client_at(&cluster, 0).put("key", "value").unwrap();
+    let second = cluster.start_another(true);
+    assert_eq!(cluster.node(second).wait().code(), Some(2));
+    assert!(cluster.node(second).log().contains("Add --bootstrap=false"));
+
+    let start_founder = |cluster: &mut Cluster| {
+        let mut command: Command = lone_founder(cluster, 0);
+        command.args(["--bootstrap=false", "--join", &cluster.address(second)]);
+        cluster.start_with(0, command);
+    };
+    [0, second].into_iter().for_each(|at| cluster.kill(at));
+    start_founder(&mut cluster);
+    cluster.restart(second);
+    let third = cluster.start_another(true);
+    wait_for_replicas(&cluster, second, 3);
+
+    // The founder comes back first, and without its disk.
+    [second, third].into_iter().for_each(|at| cluster.kill(at));
+    cluster.wipe(0);
+    start_founder(&mut cluster);
+    wait::until("a status", || cluster.status(0));
+    client_at(&cluster, 0).with_deadline(Duration::from_secs(4)).get("key").unwrap_err();
+    [second, third].into_iter().for_each(|at| cluster.restart(at));
+    wait::until("its return", || cluster.status(0)?.cluster);
+    assert!(client_at(&cluster, 0).get("key").unwrap().is_some());
+}
+
+fn wait_for_replicas(cluster: &Cluster, at: usize, count: usize) {
+    wait::until("all replicas", || {
+        let map = client_at(cluster, at).map().ok()?.map;
+        map.shards.iter().all(|it| it.voters.len() == count && !it.is_joint()).then_some(())
+    });
+}
+
+#[test]
+fn a_cluster_of_two_founders_outlives_a_disk_once_a_third_node_has_joined() {
+    let mut cluster = Cluster::start(2);
+    let keys = || (0..20).map(|number| format!("key{number}"));
+    keys().for_each(|key| _ = cluster.client().put(key, "value").unwrap());
+    wait_for_replicas(&cluster, 0, 2);
+    cluster.start_another(true);
+    wait_for_replicas(&cluster, 0, 3);
+    cluster.wipe(0);
+    assert!(keys().all(|key| client_at(&cluster, 1).get(key).unwrap().is_some()));
+}
+
+#[test]
 fn a_former_peer_that_calls_later_is_reported_and_stops_nothing() {
     let mut cluster = Cluster::start(2);
     let caller: String = format!("n2 of cluster {}", cluster.client().map().unwrap().map.cluster);

@@ -326,6 +326,7 @@ fn a_node_with_a_wiped_disk_returns_as_a_new_member() {
 #[test]
 fn single_copies_are_told_and_not_given_up() {
     let mut cluster = Cluster::start(1);
+    cluster.allow_growth();
     let joined = cluster.start_another(true);
     cluster.wait_until_settled(2);
     // A cluster of one node raises its replication factor when it grows.

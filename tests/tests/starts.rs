@@ -105,6 +105,7 @@ fn member_that_knows_none_of_the_running_ones_finds_them() {
 #[test]
 fn advertised_address_of_a_member_is_told() {
     let mut cluster = Cluster::start(1);
+    cluster.allow_growth();
     let joined = cluster.start_another(true);
     cluster.wait_until_ready();
     cluster.kill(joined);

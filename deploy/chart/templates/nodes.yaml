@@ -1,6 +1,9 @@
 {{- if lt (int .Values.replicas) (int .Values.founders) }}
 {{- fail "replicas is below founders; a new cluster of one node needs founders=1 too" }}
 {{- end }}
+{{- if and (eq (int .Values.founders) 1) (gt (int .Values.replicas) 1) (ne (toString .Values.options.bootstrap) "false") }}
+{{- fail "a cluster with founders=1 starts with replicas=1; to grow it, upgrade with options.bootstrap=false, and then raise replicas" }}
+{{- end }}
 {{- $scheme := ternary "HTTPS" "HTTP" .Values.tls.enabled -}}
 apiVersion: apps/v1
 kind: StatefulSet
@@ -58,16 +61,19 @@ spec:
             - {name: KV_NODE_ZONE, valueFrom: {fieldRef: {fieldPath: "metadata.labels['topology.kubernetes.io/zone']"}}}
             {{- end }}
             # DNS caches can still resolve a pod's name to its old address.
-            - {name: KV_NODE_ADVERTISE, value: "$(POD_IP):7101"}
+            - {name: KV_NODE_ADVERTISE, value: "$(POD_IP)"}
+            # An empty host stands for IPv4 and IPv6.
+            - {name: KV_NODE_LISTEN, value: ":7101"}
+            - {name: KV_NODE_ADMIN, value: ":7100"}
             - {name: KV_NODE_FOUNDERS, value: "{{ include "kv.addresses" (list . .Values.founders) }}"}
             - {name: KV_NODE_JOIN, value: "{{ .Release.Name }}:7101,{{ .Release.Name }}-peers:7101"}
             - {name: KV_NODE_DATA_DIR, value: {{ .Values.dataDir | quote }}}
             - {name: KV_NODE_MEMORY, value: {{ .Values.memory | quote }}}
-            - {name: KV_NODE_REDIS, value: "0.0.0.0:6379"}
-            - {name: KV_NODE_HTTP, value: "0.0.0.0:7180"}
+            - {name: KV_NODE_REDIS, value: ":6379"}
+            - {name: KV_NODE_HTTP, value: ":7180"}
             - {name: KV_NODE_HTTP_HOST, value: "{{ include "kv.hosts" . }}"}
             {{- with include "kv.etcdPort" . }}
-            - {name: KV_NODE_ETCD, value: "0.0.0.0:{{ . }}"}
+            - {name: KV_NODE_ETCD, value: ":{{ . }}"}
             # etcd clients verify the host name, and no certificate can list the pod's IP address.
             - {name: KV_NODE_ETCD_ADVERTISE, value: "$(KV_NODE_NAME).{{ include "kv.podDomain" $ }}:{{ . }}"}
             {{- end }}

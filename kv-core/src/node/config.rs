@@ -4,7 +4,7 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use core::time::Duration;
 
-use kv_types::cluster::SHARD_COUNT_MAX;
+use kv_types::cluster::{SAFE_REPLICA_COUNT, SHARD_COUNT_MAX};
 use kv_types::id::{Address, NodeId};
 use kv_types::level::FormatLevel;
 
@@ -29,8 +29,11 @@ pub struct NodeConfig {
     /// The number of user shards: a power of two from 1 to 1,024. Default 16.
     pub shard_count: u32,
     /// The number of replicas of each shard: odd, and at most the number of peers. None stands for
-    /// the largest odd number up to the number of peers and 7.
+    /// the [default](Self::effective_replica_count).
     pub replica_count: Option<u32>,
+    /// True if the node would form a cluster by itself from an empty directory, so that its cluster must not grow.
+    /// Default false.
+    pub is_lone_founder: bool,
     /// The timers of elections and heartbeats.
     pub timings: Timings,
     /// Reads by lease; without them every read waits for a confirmation. Default none. Must be
@@ -88,6 +91,7 @@ impl NodeConfig {
             peers,
             shard_count: 16,
             replica_count: None,
+            is_lone_founder: false,
             timings: Timings::default(),
             lease: None,
             limits: Limits::default(),
@@ -108,12 +112,14 @@ impl NodeConfig {
         }
     }
 
-    /// The number of replicas: the configured one, or the default for the number of peers.
-    pub fn effective_replica_count(&self) -> u32 {
-        let peers = u32::try_from(self.peers.len()).unwrap_or(u32::MAX);
-        let most = peers.min(7);
-        let largest_odd = if most.is_multiple_of(2) { most.saturating_sub(1) } else { most };
-        self.replica_count.unwrap_or(largest_odd)
+    /// The replication factor of a cluster that is formed at a level: the configured one, or the largest odd number up
+    /// to the number of peers and 7. Two peers get three, so that each has all data until a third one joins.
+    pub fn effective_replica_count(&self, level: FormatLevel) -> u32 {
+        self.replica_count.unwrap_or(match self.peers.len().min(7) as u32 {
+            2 if level >= FormatLevel::SPARE_REPLICAS => SAFE_REPLICA_COUNT,
+            most if most.is_multiple_of(2) => most.saturating_sub(1),
+            most => most,
+        })
     }
 
     /// Checks the configuration.
@@ -138,7 +144,7 @@ impl NodeConfig {
         if !self.shard_count.is_power_of_two() || self.shard_count > SHARD_COUNT_MAX {
             errors.push(ConfigError::ShardCount { shard_count: self.shard_count });
         }
-        let replica_count = self.effective_replica_count();
+        let replica_count = self.effective_replica_count(FormatLevel::OLDEST);
         let peer_count = u32::try_from(self.peers.len()).unwrap_or(u32::MAX);
         if replica_count.is_multiple_of(2) || replica_count > peer_count {
             errors.push(ConfigError::ReplicaCount { replica_count, peer_count });

@@ -132,6 +132,9 @@ pub(crate) struct HealthArgs {
     /// Readiness checks to ignore, such as has_disk_space.
     #[arg(long, value_name = "CHECK,...", value_delimiter = ',', conflicts_with = "live")]
     pub(crate) exclude: Vec<String>,
+    /// Keep checking for up to this long, such as 10m, until the check passes.
+    #[arg(long, value_name = "DURATION", default_value = "0s", value_parser = humantime::parse_duration)]
+    pub(crate) wait: std::time::Duration,
     /// The node's configuration file.
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
@@ -183,6 +186,11 @@ pub(crate) struct StartArgs {
     /// members.
     #[arg(long, value_name = "HOST:PORT,...")]
     pub(crate) founders: Option<String>,
+    /// Whether a bootstrap node with an empty data directory may form a new cluster. A cluster with only one bootstrap
+    /// node accepts no other members until you set this to false there.
+    #[arg(long = "bootstrap", value_name = "BOOL", default_value_t = true, action = clap::ArgAction::Set)]
+    #[arg(id = "bootstrap", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    pub(crate) may_bootstrap: bool,
     /// Stable name for a node whose address can change. For a bootstrap node, use its host name in --founders
     /// or the first label of that name. Default: the node's address.
     #[arg(long, requires = "founders", value_parser = clap::builder::NonEmptyStringValueParser::new())]
@@ -194,7 +202,8 @@ pub(crate) struct StartArgs {
     /// Data directory, created if missing. Each node needs its own.
     #[arg(long, value_name = "DIR")]
     pub(crate) data_dir: PathBuf,
-    /// Address to listen on for peers and native clients.
+    /// Address to listen on for peers and native clients. In this and the other ports, an empty host as in :7101
+    /// stands for all IPv4 and IPv6 addresses.
     #[arg(long, value_name = "HOST:PORT")]
     pub(crate) listen: String,
     /// Bootstrap nodes with their ids, including this node. Use the same list on each. After bootstrap, the
@@ -206,8 +215,8 @@ pub(crate) struct StartArgs {
     /// add-node'.
     #[arg(long, value_name = "HOST:PORT,...", conflicts_with = "peers")]
     pub(crate) join: Option<String>,
-    /// Address that peers and clients use to reach this node. It may change between restarts. Default: this
-    /// node's entry in --peers or --founders, otherwise --listen.
+    /// Address that peers and clients use to reach this node. It may change between restarts. An IP address
+    /// alone gets the port of --listen. Default: this node's entry in --peers or --founders, otherwise --listen.
     #[arg(long, value_name = "HOST:PORT", conflicts_with = "peers")]
     pub(crate) advertise: Option<String>,
     /// Cluster name. Must be the same on every node.
@@ -266,7 +275,7 @@ pub(crate) struct StartArgs {
     #[arg(long, value_name = "COUNT", default_value_t = 16, requires = "forming")]
     pub(crate) shards: u32,
     /// Replication factor of a new cluster. Must be odd and the same on every node. Default: as many as the
-    /// nodes allow, up to 7.
+    /// nodes allow, from 3 to 7.
     #[arg(long, value_name = "COUNT", requires = "forming")]
     pub(crate) replicas: Option<u32>,
     /// Highest format version (level) for a new cluster. Choose 4 to let nodes of 0.5.0 join.

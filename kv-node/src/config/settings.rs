@@ -1,7 +1,7 @@
 //! Settings: from the command line to a checked configuration, with all mistakes at once.
 
 use std::io;
-use std::net::{IpAddr, SocketAddr, ToSocketAddrs as _};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs as _};
 use std::num::NonZero;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -39,6 +39,8 @@ pub(crate) struct Settings {
     pub(crate) place: Option<Place>,
     /// The options that only apply to a new cluster, as far as they were given.
     pub(crate) bootstrap: BootstrapOptions,
+    /// True if the node would form a cluster by itself from an empty directory.
+    pub(crate) is_lone_founder: bool,
     /// How long to listen for former peers before forming a cluster.
     pub(crate) bootstrap_wait: Duration,
     /// Heartbeats and elections.
@@ -119,12 +121,6 @@ impl Settings {
             .or_else(|| self.security.files().map(|_| self.data_dir.join("audit.log")))
     }
 
-    /// Makes the node raise its cluster by itself.
-    pub(crate) fn raise_cluster(&mut self) {
-        self.auto_upgrade = true;
-        self.config.iter_mut().for_each(|config| config.auto_upgrade = true);
-    }
-
     /// The id on the command line.
     pub(crate) fn id(&self) -> NodeId {
         self.config.as_ref().map_or(NodeId::UNKNOWN, |config| config.id)
@@ -134,24 +130,25 @@ impl Settings {
     /// directory knows the last addresses of the others; the node's own address comes from the
     /// command line, which knows it better.
     pub(crate) fn config_of(&self, identity: &Identity) -> NodeConfig {
-        let (slow_after, traces) = (self.slow_after, self.collector.is_some());
-        if let Some(config) = &self.config {
-            return NodeConfig { slow_after, traces, ..self.memory.core(config.clone()) };
-        }
-        let me = identity.node;
-        let others = known_members(identity).filter(|member| member.id != me);
-        let others = others.map(|member| (member.id, member.address.clone()));
-        let peers = others.chain([(me, self.address.clone())]).collect();
-        let config = NodeConfig::new(me, &self.cluster_name, peers);
-        let (lease, retention, auto_upgrade) = (self.lease, self.retention, self.auto_upgrade);
+        let config: NodeConfig = self.config.clone().unwrap_or_else(|| {
+            let me = identity.node;
+            let others = known_members(identity).filter(|member| member.id != me);
+            let others = others.map(|member| (member.id, member.address.clone()));
+            NodeConfig::new(
+                me,
+                &self.cluster_name,
+                others.chain([(me, self.address.clone())]).collect(),
+            )
+        });
         NodeConfig {
             timings: self.timings,
-            lease,
-            retention,
+            lease: self.lease,
+            retention: self.retention,
             time_step_max: self.time_step_max,
-            auto_upgrade,
-            slow_after,
-            traces,
+            auto_upgrade: self.auto_upgrade,
+            slow_after: self.slow_after,
+            traces: self.collector.is_some(),
+            is_lone_founder: self.is_lone_founder,
             ..self.memory.core(config)
         }
     }
@@ -226,6 +223,7 @@ impl StartArgs {
                 .map(|(peer, it)| (peer, if peer == id { own } else { it }.clone()));
             config = Some(self.config(id, peers.collect(), &mut mistakes));
         }
+        let config: Option<NodeConfig> = config.filter(|_| self.may_bootstrap);
         if (1..founders.len()).any(|at| founders[..at].contains(&founders[at])) {
             mistakes.push("--founders: a node is listed twice".into());
         }
@@ -262,6 +260,8 @@ impl StartArgs {
         let http_hosts = names
             .map(|name| name.rsplit_once(':').map_or(name.as_str(), |it| it.0).to_owned())
             .collect();
+        let mut seeds: Vec<Address> = [founders, joins].concat();
+        seeds.retain(|seed| self.may_bootstrap || *seed != address);
         let processor_count: NonZero<usize> = self.processors.map_or_else(
             || std::thread::available_parallelism().unwrap_or(NonZero::<usize>::MIN),
             NonZero::from,
@@ -282,9 +282,10 @@ impl StartArgs {
             leader_wait: Duration::from_secs(self.leader_wait),
             zone: self.zone,
             backups,
+            is_lone_founder: config.as_ref().is_some_and(|config| config.peers.len() == 1),
             config,
             cluster_name: self.cluster,
-            seeds: [founders, joins].concat(),
+            seeds,
             place,
             bootstrap: self.bootstrap,
             bootstrap_wait: Duration::from_millis(self.bootstrap_wait_ms),
@@ -362,7 +363,11 @@ impl StartArgs {
             return own.map(|(_, address)| address.clone());
         }
         if let Some(address) = &self.advertise {
-            return parse_address("--advertise", address, mistakes);
+            // Kubernetes gives a pod's IPv6 address without brackets, which no template can add at run time.
+            let bare = address.parse().ok().zip(listen.first());
+            let bare: Option<String> =
+                bare.map(|(ip, own)| SocketAddr::new(ip, own.port()).to_string());
+            return parse_address("--advertise", bare.as_ref().unwrap_or(address), mistakes);
         } else if listed.is_some() {
             return listed.cloned();
         }
@@ -388,7 +393,6 @@ impl StartArgs {
         config.timings = self.timings();
         config.lease = self.lease();
         config.retention = Duration::from_secs(self.retention);
-        config.auto_upgrade = self.auto_upgrade;
         // A list that does not parse would be reported a second time, as missing peers.
         if mistakes.is_empty()
             && let Err(errors) = config.validate()
@@ -441,8 +445,15 @@ fn resolve(
     insecure: bool,
     mistakes: &mut Vec<String>,
 ) -> io::Result<Vec<SocketAddr>> {
-    let addresses: Vec<_> = match text.to_socket_addrs() {
-        Ok(addresses) => addresses.collect(),
+    let any_port: Option<u16> = text.strip_prefix(':').and_then(|port| port.parse().ok());
+    // The first takes IPv4 too. The second is for a machine without IPv6.
+    let any = any_port.map(|port| {
+        vec![(Ipv6Addr::UNSPECIFIED, port).into(), (Ipv4Addr::UNSPECIFIED, port).into()]
+    });
+    let addresses: Vec<SocketAddr> = match any
+        .map_or_else(|| text.to_socket_addrs().map(Vec::from_iter), Ok)
+    {
+        Ok(addresses) => addresses,
         Err(error) if error.kind() == io::ErrorKind::InvalidInput => {
             mistakes.push(format!("{option}: {text:?} is not HOST:PORT of this machine ({error})"));
             Vec::new()
@@ -501,6 +512,37 @@ mod tests {
         check(StartArgs { redis: Some("0.0.0.0:6379".into()), ..args() }, &["--redis"]);
         check(StartArgs { http: Some("[::]:80".into()), ..args() }, &["--http"]);
         check(StartArgs { etcd: Some("0.0.0.0:2379".into()), ..args() }, &["--etcd"]);
+    }
+
+    #[test]
+    fn a_pod_listens_on_both_families_and_advertises_its_bare_address() {
+        for (ip, expected) in [("fd00::7", "[fd00::7]:7101"), ("10.0.0.7", "10.0.0.7:7101")] {
+            let base = StartArgs::with_defaults("unused".into(), ":7101".into());
+            let settings =
+                StartArgs { advertise: Some(ip.into()), insecure: true, ..base }.check().unwrap();
+            assert_eq!(settings.address.0, expected);
+            assert_eq!(
+                settings.listen,
+                ["[::]:7101", "0.0.0.0:7101"].map(|it| it.parse().unwrap())
+            );
+        }
+        check(StartArgs { redis: Some(":6379".into()), ..args() }, &["--insecure"]);
+    }
+
+    #[test]
+    fn a_bootstrap_node_follows_its_limit_on_steps_of_time() {
+        let settings = StartArgs { time_step_max: Duration::ZERO, ..args() }.check().unwrap();
+        let identity = Identity {
+            cluster_name: "kv".into(),
+            node: NodeId(1),
+            incarnation: Incarnation(1),
+            cluster: None,
+            map: None,
+            life: 0,
+            repair: None,
+            lock: FormatLevel::default(),
+        };
+        assert_eq!(settings.config_of(&identity).time_step_max, Duration::ZERO);
     }
 
     #[test]

@@ -33,8 +33,6 @@ use crate::security::{Port, Security};
 
 /// Pause after the operating system refused to accept.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
-/// Connections that wait to be accepted: the pools of many programs open at once.
-const BACKLOG: i32 = 4_096;
 
 /// The sockets of the ports that are to be served.
 #[derive(Debug)]
@@ -194,9 +192,8 @@ impl Frontend {
         shared: (&Arc<Counters>, &Arc<Security>),
         availability: &Availability,
     ) -> Result<(Self, tokio::net::TcpListener), NodeError> {
-        let address =
-            socket2::SockRef::from(&listener).listen(BACKLOG).and_then(|()| listener.local_addr());
-        let address = address
+        let address = listener
+            .local_addr()
             .map_err(|source| NodeError::System { what: "use the listening socket", source })?;
         tracing::info!("{name} is served on {address}");
         let frontend = Self {

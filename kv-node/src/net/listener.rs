@@ -270,7 +270,7 @@ impl Listener {
         };
         let admitted = match &hello.peer {
             Some(hello) => {
-                self.seen.note(hello.node, origin.address.ip());
+                self.seen.note(hello.node, origin.address.ip().to_canonical());
                 self.limits.peers.take().map(|guard| Admitted::Peer(hello.clone(), guard))
             }
             None => {

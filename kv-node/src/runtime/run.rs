@@ -56,6 +56,9 @@ const ADMIN_COUNT_MAX: usize = 16;
 /// Limit of maps that were found and wait for the executor.
 const MAP_COUNT_MAX: usize = 1;
 
+/// Limit of connections that wait to be accepted. After a restart, all clients connect at once.
+const BACKLOG: i32 = 4_096;
+
 /// A node with open sockets, and nothing else yet.
 #[derive(Debug)]
 pub(crate) struct BoundNode {
@@ -113,6 +116,7 @@ pub(crate) fn bind(settings: Settings, shutdown: Shutdown) -> Result<BoundNode, 
 
 fn listen(addresses: &[SocketAddr]) -> Result<TcpListener, NodeError> {
     TcpListener::bind(addresses)
+        .and_then(|listener| socket2::SockRef::from(&listener).listen(BACKLOG).map(|()| listener))
         .map_err(|source| NodeError::Listen { address: names(addresses), source })
 }
 
@@ -332,7 +336,7 @@ impl BoundNode {
         let access = disk.first_access(&settings, &recovered.identity)?;
         // A cluster that begins closed needs the level with users, and has no release to go back to.
         if access.as_ref().is_some_and(|access| access.version == 0 && !access.is_open()) {
-            settings.raise_cluster();
+            settings.auto_upgrade = true;
         }
         security.access.send_replace(None);
         if let Some(access) = access {
@@ -340,6 +344,14 @@ impl BoundNode {
                 .publish(&access.at(crate::runtime::clock::unix_time().as_millis() as u64).into());
         }
         settings.bootstrap.warn_if_ignored(&recovered.identity);
+        let member_count: usize =
+            recovered.identity.map.as_ref().map_or(0, |map| map.members.len());
+        if settings.is_lone_founder && member_count > 1 {
+            tracing::warn!(
+                "this node is the only bootstrap node, so it would form a second cluster if it lost its data; add \
+                 --bootstrap=false to its options"
+            );
+        }
         if let Some(map) = recovered.identity.map.clone().filter(ClusterMap::is_recovered) {
             let cluster_name: String = identity.borrow().cluster_name.clone();
             let rivals = RivalCheck { map, cluster_name, tls: security.dialer().cloned() };

@@ -258,8 +258,10 @@ pub struct Cluster {
 impl Cluster {
     /// Number of replicas of a shard.
     pub fn voters(&self) -> u32 {
-        let odd = |count: u32| if count.is_multiple_of(2) { count - 1 } else { count };
-        self.replicas.unwrap_or_else(|| odd(u32::from(self.nodes.min(7))))
+        self.replicas.unwrap_or(match u32::from(self.nodes.min(7)) {
+            even @ (4 | 6) => even - 1,
+            count => count,
+        })
     }
 }
 

@@ -91,6 +91,13 @@ impl Cluster {
         self.processes[at] = Some(Process::start(command, &log));
     }
 
+    /// Restarts the only bootstrap node so that others may join.
+    pub fn allow_growth(&mut self) {
+        self.stop(0);
+        self.settings.options.push("--bootstrap=false".into());
+        self.restart(0);
+    }
+
     /// Starts a new node and returns its index. It joins by itself, or else waits for `kv cluster add-node`.
     pub fn start_another(&mut self, joins: bool) -> usize {
         let at = self.size();

@@ -23,7 +23,7 @@ fn add_root(cluster: &Cluster) -> String {
 
 /// Two nodes with one replica of each shard, and the place of the node that has the meta group.
 fn unreplicated() -> (Cluster, usize) {
-    let cluster = Cluster::builder(2).frontends().start();
+    let cluster = Cluster::builder(2).frontends().options(&["--replicas", "1"]).start();
     let meta = cluster.client().map().unwrap().map.entry(ShardId::META).unwrap().clone();
     (cluster, usize::from(meta.voters.contains(&NodeId(2))))
 }

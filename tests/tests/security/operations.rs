@@ -204,6 +204,7 @@ fn a_node_joins_a_closed_cluster_and_a_backup_brings_the_users_to_another() {
     let mut cluster = secured(1, &[]);
     let token: String = cluster.add_user("ann", Some((Right::Write, "default", "a/")));
     cluster.client_as(Credentials::token(&token)).put("a/1", "value").unwrap();
+    cluster.allow_growth();
     let at = cluster.start_another(true);
     let (ann, address) = (cluster.client_as(Credentials::token(&token)), cluster.address(at));
     wait::until("the new node knows the user", || {

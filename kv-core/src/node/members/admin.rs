@@ -9,7 +9,7 @@ use alloc::format;
 use alloc::string::ToString as _;
 
 use kv_types::availability::{replicas_given_up, risk_of};
-use kv_types::cluster::{ClusterMap, MEMBERS_MAX};
+use kv_types::cluster::{ClusterMap, MEMBERS_MAX, SAFE_REPLICA_COUNT};
 use kv_types::id::{Address, Incarnation, NodeId, ShardId};
 use kv_types::level::FormatLevel;
 use kv_types::machine::{Command, MetaCommand};
@@ -27,8 +27,6 @@ use crate::node::shared::Core;
 use crate::node::shared::checks::check_size;
 use crate::node::shared::waiting::{Hold, ReplyTo};
 
-/// The number of replicas of a cluster that began with one node and grows.
-const COPIES: u32 = 3;
 /// Limit on the length of an address: host names have at most 253 bytes.
 const ADDRESS_BYTES_MAX: usize = 260;
 
@@ -98,15 +96,31 @@ pub(crate) fn add_member(
 ) -> Result<(), Refusal> {
     check_size("address", address.0.len(), ADDRESS_BYTES_MAX)?;
     upgrade.check_joining(core, newest)?;
+    check_growth(core)?;
     wish_for_copies(core);
     propose_members(core, reply_to, MetaCommand::AddMember { incarnation, address })
+}
+
+/// Refuses a second member while the first would form a new cluster from an empty directory. It could not tell that
+/// the others exist while they are down, and would serve clients without their data.
+fn check_growth(core: &Core) -> Result<(), Refusal> {
+    let is_alone = |map: &ClusterMap| map.members.iter().map(|it| it.id).eq([core.config.id]);
+    if !core.config.is_lone_founder || !core.map.as_ref().is_some_and(is_alone) {
+        return Ok(());
+    }
+    let text = format!(
+        "{} is the only bootstrap node, so it would form a second cluster if it lost its data. Add --bootstrap=false \
+         to its options for good, restart it, and try again",
+        core.config.id
+    );
+    Err(Refusal::last(Refusal::LONE_FOUNDER, text))
 }
 
 /// As meta leader of a cluster of one node that is about to grow: makes it keep copies. From
 /// then on only an operator changes their number.
 fn wish_for_copies(core: &mut Core) {
     if core.map.as_ref().is_some_and(|map| map.replica_count == 1 && map.members.len() == 1) {
-        let command = Command::Meta(MetaCommand::SetReplicas { count: COPIES });
+        let command = Command::Meta(MetaCommand::SetReplicas { count: SAFE_REPLICA_COUNT });
         // If this is no longer the leader, the next request fails as well, and is repeated.
         let _ = core.propose_holding(ShardId::META, None, &command, Hold::Nothing);
     }

@@ -161,7 +161,7 @@ fn form_if_all_are_empty(core: &mut Core) {
     members.sort_unstable_by_key(|member| member.id);
     let id = ClusterId(u128::from(core.rng.next_u64()) << 64 | u128::from(core.rng.next_u64()));
     let (shard_count, replica_count) =
-        (core.config.shard_count, core.config.effective_replica_count());
+        (core.config.shard_count, core.config.effective_replica_count(level));
     store_cluster(
         core,
         ClusterRecord { id, members, shard_count, replica_count },

@@ -36,6 +36,8 @@ impl FormatLevel {
     pub const DEFAULT_RETENTION: Self = Self(5);
     /// The level from which a store can give up corrupt rows, and record their ranges.
     pub const LOST_RANGES: Self = Self(5);
+    /// The level from which a cluster can be formed with a replication factor above the number of its members.
+    pub const SPARE_REPLICAS: Self = Self(5);
     /// The level from which a full disk can give up the rows of a replica that is behind.
     pub const EVICTION: Self = Self(5);
     /// The level from which each sector of a WAL batch has a stamp.

@@ -81,9 +81,12 @@ pub struct ClusterRecord {
     pub members: Vec<Member>,
     /// Count of user shards, a power of two.
     pub shard_count: u32,
-    /// Replicas of each shard, odd, at most the number of members.
+    /// Replicas of each shard, odd, and at most the number of members or [`SAFE_REPLICA_COUNT`].
     pub replica_count: u32,
 }
+
+/// The least replication factor with which a shard outlives a disk.
+pub const SAFE_REPLICA_COUNT: u32 = 3;
 
 /// Most user shards of a cluster.
 pub const SHARD_COUNT_MAX: u32 = 1_024;
@@ -100,7 +103,7 @@ pub const REMOVED_MAX: usize = 1_024;
 impl ClusterRecord {
     /// Returns whether the record is valid: members in order of their ids, without repetition, and
     /// all active; a power of two as the number of shards; an odd number of replicas, at most one
-    /// per member.
+    /// per member or [`SAFE_REPLICA_COUNT`].
     pub fn is_valid(&self) -> bool {
         let is_ordered = self.members.array_windows().all(|[a, b]| a.id < b.id);
         let is_numbered = self.members.first().is_some_and(|member| member.id > NodeId(0));
@@ -112,7 +115,7 @@ impl ClusterRecord {
             && self.shard_count.is_power_of_two()
             && self.shard_count <= SHARD_COUNT_MAX
             && !self.replica_count.is_multiple_of(2)
-            && self.replica_count <= member_count
+            && self.replica_count <= member_count.max(SAFE_REPLICA_COUNT)
     }
 }
 
