@@ -42,7 +42,7 @@ pub(crate) fn accept(
     let map: ClusterMap = session.client.map()?.map;
     let lost: BTreeSet<String> = lost_ranges(session, &map);
     if lost.is_empty() {
-        let text = "no node that answers has lost keys; nothing was changed";
+        let text = "no node that answers knows of lost keys; nothing was changed";
         return session.style.print(text, &json!({ "remaining": [], "errors": [] }), out);
     }
     lost.iter().for_each(|range| session.remark(range));

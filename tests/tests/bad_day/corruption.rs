@@ -268,9 +268,8 @@ fn a_lease_ends_although_one_of_its_keys_is_lost() {
     cluster.stop(0);
     flip_value(&table_with(&cluster, 0, 100), 100);
     cluster.restart(0);
-    let lost = cluster.kv("cas k00 old new --timeout 60").output();
-    assert!(String::from_utf8(lost.stderr).unwrap().contains("lost"));
-    cluster.kv(&format!("lease revoke {lease}")).succeeds();
+    cluster.kv(&format!("lease revoke {} --timeout 60", lease.trim())).succeeds();
+    doctor_says(&cluster, "has lost keys");
     cluster.check_values(&[("k20", None)]);
 }
 

@@ -8,7 +8,7 @@ use kv_types::id::{Epoch, RequestHandle, ShardId, Timestamp};
 use kv_types::machine::{Command, MetaCommand, Query};
 use kv_types::op::{Key, KeyRange};
 use kv_types::read::{Inspection, Run};
-use kv_types::values::{ErrorKind, Moment, Op, Script};
+use kv_types::values::{ErrorKind, KeyOp, Moment, Op, Script};
 use kv_types::wire::{AdminRequest, ClientReply, ClientRequest, NodeRequest, Refusal};
 
 use crate::node::members::{admin, forward, map};
@@ -110,6 +110,10 @@ impl Node {
             }
             ClientRequest::Run { shard, epoch, at, key, op } => {
                 self.core.check_placement(shard, epoch, &key)?;
+                // The end of a lease waits for this read, so it holds up as much as a write.
+                if matches!(*op, Op::Key(KeyOp::DescribeAttachment)) {
+                    self.core.check_intact(shard, &key)?;
+                }
                 let query: Query = typed_read(key, *op, at)?;
                 match at {
                     Some(at) => self.core.start_read_at(shard, handle, query, at)?,
