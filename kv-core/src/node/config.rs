@@ -115,7 +115,7 @@ impl NodeConfig {
     /// The replication factor of a cluster that is formed at a level: the configured one, or the largest odd number up
     /// to the number of peers and 7. Two peers get three, so that each has all data until a third one joins.
     pub fn effective_replica_count(&self, level: FormatLevel) -> u32 {
-        self.replica_count.unwrap_or(match self.peers.len().min(7) as u32 {
+        self.replica_count.unwrap_or_else(|| match self.peers.len().min(7) as u32 {
             2 if level >= FormatLevel::SPARE_REPLICAS => SAFE_REPLICA_COUNT,
             most if most.is_multiple_of(2) => most.saturating_sub(1),
             most => most,

@@ -258,7 +258,7 @@ pub struct Cluster {
 impl Cluster {
     /// Number of replicas of a shard.
     pub fn voters(&self) -> u32 {
-        self.replicas.unwrap_or(match u32::from(self.nodes.min(7)) {
+        self.replicas.unwrap_or_else(|| match u32::from(self.nodes.min(7)) {
             even @ (4 | 6) => even - 1,
             count => count,
         })
