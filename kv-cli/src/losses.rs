@@ -26,10 +26,11 @@ pub(crate) fn check_scope(args: &Args) -> Result<(), Failure> {
         args.command,
         Some(Command::Cluster { command: ClusterCommand::AcceptLoss { .. } })
     );
-    if is_this && args.unused_keyspace().is_some() {
-        return Err(Failure::Usage(
-            "losses can only be accepted for all keyspaces together; omit --keyspace".into(),
-        ));
+    if let Some(name) = args.unused_keyspace().filter(|_| is_this) {
+        let what = format!(
+            "losses can only be accepted for all keyspaces together; omit --keyspace {name}"
+        );
+        return Err(Failure::Usage(what));
     }
     Ok(())
 }
